@@ -299,7 +299,7 @@ def _reporting(statement: str, bar: StatementBar) -> Iterator[None]:
         is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
             verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
         )
-        if bar.is_preparing and verb in ("UPDATE", "DELETE"):
+        if bar.is_preparing and verb in ("UPDATE", "DELETE", "MERGE"):
             report("Statement cancelled; it had no effect.")
         else:
             report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from typing import Any, NamedTuple, Self
 
 from crescando._signals import ends_work, refuse_blocking, refuse_reentry
@@ -309,7 +309,8 @@ def _is_write(sql: str, dialect: str) -> bool:
     tokens = scan(sql, CRESCANDO if dialect == NATIVE else POSTGRES)
     words = [each.text.lower() if each.kind == "word" else "" for each in tokens]
     heads = words if words[:1] == ["with"] else words[:1]
-    return not {"insert", "update", "delete"}.isdisjoint(heads)
+    is_merge = "merge" in heads and ("merge", "into") in pairwise(words)
+    return is_merge or not {"insert", "update", "delete"}.isdisjoint(heads)
 
 
 class ColumnDescription(NamedTuple):

@@ -10,8 +10,10 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
 from crescando.expressions.expression import Placeholder
 from crescando.query.bind.binder import QueryBinder, bind
+from crescando.query.bind.write_binder import bind_write
 from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk
+from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.plan import Output, Query
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
@@ -37,11 +39,13 @@ def describe(
     if parsed.tree.key in DEFINITIONS:
         return ()
     if parsed.tree.key not in WRITES:
-        query = bind(parsed, catalog)
-        values = samples(parsed, parameter_types or {})
-        return _typed(values, _outputs(walk.queries(query)), lambda typing: typing.statement(query))
+        return _of_query(bind(parsed, catalog), samples(parsed, parameter_types or {}))
     if not (clause := parsed.tree.args.get("returning")):
         return ()
+    if parsed.tree.key == "merge":
+        merge = bind_write(parsed, catalog)
+        assert isinstance(merge, MergeInto)
+        return _of_query(merge.as_query(), samples(parsed, parameter_types or {}))
     binder = QueryBinder(parsed, catalog)
     sources = binder.write(parsed.tree)
     terms = binder.expressions(sources.scope("old", "new"))
@@ -56,6 +60,10 @@ def describe(
     if sources.other:
         inner += walk.queries(Query(sources.other, binder.at(parsed.tree)))
     return _typed(values, [*outputs, *_outputs(inner)], returned)
+
+
+def _of_query(query: Query, values: dict[int | str, Any]) -> tuple[ColumnDef, ...]:
+    return _typed(values, _outputs(walk.queries(query)), lambda typing: typing.statement(query))
 
 
 def _typed(

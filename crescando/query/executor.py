@@ -748,7 +748,7 @@ class Executor:
         parsed, catalog = parsed_from(text), self.catalog()
         keys = parameter_keys(parsed)
         with self._dispatcher.on_cached_catalog():
-            if parsed.tree.key in ("insert", "update", "delete"):
+            if parsed.tree.key in WRITES:
                 self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
             types = infer(parsed, catalog, given_types(keys, given))
             return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))

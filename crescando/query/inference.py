@@ -19,7 +19,9 @@ from crescando.expressions.expression import Call, Expr, InList, Literal, Placeh
 from crescando.expressions.interval import parts_of
 from crescando.query.bind.binder import QueryBinder, WriteSources
 from crescando.query.bind.scope import NameScope, find_field
+from crescando.query.bind.write_binder import bind_write
 from crescando.query.logical import plan
+from crescando.query.logical.merge_into import MergeInto
 from crescando.query.typer import TypedColumn, Typing
 from crescando.query.typer.expressions import ExpressionTyper, InputColumn
 from crescando.schema import DataType
@@ -183,7 +185,7 @@ class _InferringTyping(Typing):
     def __init__(self, parsed: Parsed, catalog: Catalog, inference: _Inference) -> None:
         super().__init__(inference.values)
         self._parsed, self._binder = parsed, QueryBinder(parsed, catalog, expands_views=False)
-        self._inference = inference
+        self._catalog, self._inference = catalog, inference
 
     def visit(self, node: Node) -> None:
         """Visit every expression of a statement."""
@@ -194,7 +196,9 @@ class _InferringTyping(Typing):
                 self._expect(each.expressions, [DataType.INT64] * 3)
             elif entry := aggregate_of(each):
                 self._expect(each.expressions, entry.arguments[entry.is_ordered_set :])
-        if node.key in WRITES:
+        if node.key == "merge":
+            self._merge()
+        elif node.key in WRITES:
             self._write(node)
         else:
             self.columns(self._binder.plan(node))
@@ -260,6 +264,23 @@ class _InferringTyping(Typing):
         if returning := node.args.get("returning"):
             terms = self._binder.expressions(sources.scope("old", "new"))
             self.outputs([each for item in returning.expressions for each in terms.outputs(item)])
+
+    def _merge(self) -> None:
+        merge = bind_write(self._parsed, self._catalog, expands_views=False)
+        assert isinstance(merge, MergeInto)
+        query = merge.as_query()
+        self.source(query.pipeline.source)
+        for clause in merge.clauses:
+            if clause.condition is not None:
+                self._infer(clause.condition, _BOOL)
+            for columns, value in clause.assignments:
+                match value:
+                    case plan.Reference(target=plan.Subquery(query=row)) if len(columns) > 1:
+                        self._expect_outputs(row, [each.type for each in columns])
+                        self.columns(row)
+                    case Expr():
+                        self._infer(value, columns[0].type)
+        self.outputs(query.pipeline.outputs)
 
     def _changed(self, node: Node, target: plan.Leaf, scope: NameScope) -> None:
         """Visit SET and WHERE."""

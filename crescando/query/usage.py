@@ -20,6 +20,7 @@ from crescando.query.bind.expansion import opened
 from crescando.query.bind.write_binder import bind_write
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
+from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.volatility import uses_sequence
 from crescando.query.logical.writes import DEFAULT, Change, Insert, Write
 from crescando.schema import TableSchema
@@ -62,7 +63,7 @@ class DefaultUse(NamedTuple):
 
 Use = RelationUse | SequenceUse | DefaultUse
 
-_CHANGES = {Kind.UPDATE: Action.UPDATE, Kind.DELETE: Action.DELETE}
+_ACTIONS = {Kind.INSERT: Action.INSERT, Kind.UPDATE: Action.UPDATE, Kind.DELETE: Action.DELETE}
 
 
 def statement_uses(source: Bound, catalog: Mapping[str, TableSchema]) -> list[Use]:
@@ -120,7 +121,12 @@ def _own_uses(query: plan.Query, target: plan.Scan | None = None) -> Iterator[Us
 
 def _write_uses(write: Write) -> Iterator[Use]:
     table = write.target.schema
-    yield RelationUse(table.name, _CHANGES[write.kind] if isinstance(write, Change) else Action.INSERT)
+    if isinstance(write, MergeInto):  # As in PostgreSQL, DO NOTHING needs the right to read.
+        yield from (
+            RelationUse(table.name, _ACTIONS[x.kind] if x.kind else Action.READ) for x in write.clauses
+        )
+    else:
+        yield RelationUse(table.name, _ACTIONS[write.kind] if isinstance(write, Change) else Action.INSERT)
     if isinstance(write, Insert) and write.conflict and write.conflict.assignments:
         yield RelationUse(table.name, Action.UPDATE)
     query = _evaluated_by(write)
@@ -137,7 +143,8 @@ def _reads_target(write: Write, query: plan.Query) -> bool:
     if isinstance(write, Insert) and write.conflict and write.conflict.has_target:
         return True
     used = [*query.operands, *(x.target for each in walk.children(query) for x in each.outer)]
-    return not {*write.target.fields, *write.returning.is_before}.isdisjoint(used)
+    copies = write.target_copies.values() if isinstance(write, MergeInto) else ()
+    return not {*write.target.fields, *copies, *write.returning.is_before}.isdisjoint(used)
 
 
 def _is_stored(leaf: plan.Leaf) -> TypeGuard[plan.Scan]:
@@ -166,6 +173,8 @@ def _evaluated_by(write: Write) -> plan.Query:
     source: plan.Operator = write.input if isinstance(write, Change) else write.target
     if isinstance(write, Insert) and write.query:
         source = plan.SubqueryScan.of(write.query)
+    if isinstance(write, MergeInto):
+        source = plan.Join(write.target, write.source, "INNER")
     terms = [*write.terms(), *(each.term for each in write.returning.outputs)]
     return selecting(source, terms, write.location)
 
@@ -179,4 +188,9 @@ def _defaulted(write: Write) -> set[str]:
         for at in write.computed:
             found.update(name for name, cell in zip(given, write.rows[at], strict=True) if cell is DEFAULT)
         assignments = write.conflict.assignments if write.conflict else ()
+    if isinstance(write, MergeInto):
+        assignments = [each for clause in write.clauses for each in clause.assignments]
+        for clause in (each for each in write.clauses if each.kind is Kind.INSERT):
+            given = [each.columns[0].name for each in clause.assignments]
+            found.update(set(write.target.schema.column_names).difference(given))
     return found | {each.columns[0].name for each in assignments if each.value is None}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Any, NamedTuple
 
 from crescando.errors import NotSupportedError, SqlError
@@ -19,7 +19,7 @@ QUERIES = frozenset({"select", "values", "subquery", *SET_OPERATIONS})
 GROUPINGS = {"tuple": "", "rollup": "ROLLUP ", "cube": "CUBE ", "groupingsets": "GROUPING SETS "}
 """The items of GROUP BY that list others, and the words before their parentheses."""
 
-WRITES = frozenset({"insert", "update", "delete"})
+WRITES = frozenset({"insert", "update", "delete", "merge"})
 DEFINITIONS = frozenset(
     {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("table", "view", "index")}
     | {
@@ -54,11 +54,22 @@ OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 ONE_VALUE = "evaluated_once"
 """In a stored view, the calls ``evaluated_once(n, x)`` with one number in one query share a value of x."""
 
+MERGE_ACTION = "merge_action"
+"""The function that returns the action of a MERGE on a row, in its RETURNING list."""
+
 BUILT_IN = "built in"
 """The `value` of a parsed call that cannot mean a function of a source."""
 
 NODES_MAX = 1_000_000
 """Nodes in a copy. Only a builder that repeats operands can exceed the number of tokens."""
+
+
+class Match(Enum):
+    """The tables that have a row in the join of a MERGE. It is the `value` of a WHEN clause."""
+
+    BOTH = auto()
+    SOURCE_ONLY = auto()
+    TARGET_ONLY = auto()
 
 
 class LockStrength(IntEnum):

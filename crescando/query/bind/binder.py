@@ -126,10 +126,10 @@ class QueryBinder:
             raise too_deep(self.at(node)) from None
 
     def write(self, node: Node) -> WriteSources:
-        """Bind the tables of an INSERT, UPDATE or DELETE."""
+        """Bind the tables of a write, except for the source of a MERGE."""
         common, outer = self._with(node.args.get("with_"), NameScope(self._parsed))
         (target, names), other = self._item(node.this, NameScope(self._parsed)), None
-        if sources := node.args.get("sources"):
+        if node.key != "merge" and (sources := node.args.get("sources")):
             other, further = self._item(sources, outer.over(names))
             names = names.joined(further)
         return WriteSources(common, cast(Scan, target), other, outer, names)

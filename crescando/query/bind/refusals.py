@@ -22,7 +22,7 @@ def sequence_refusal(call: Node) -> str:
     query = call
     while query.parent and query.key != "select":
         query = query.parent
-    has_rows = query.args.get("from_") or query.key in ("update", "delete")
+    has_rows = query.args.get("from_") or query.key in ("update", "delete", "merge")
     if has_rows and any(x.key == "function" and x.this == "nextval" for x in query.walk()):
         return f"{call.this}() is not supported with this use of nextval(); select nextval() in a subquery"
     return ""

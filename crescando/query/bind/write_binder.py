@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from crescando.catalog import sequences
 from crescando.client.data.sources import is_generated
@@ -44,7 +44,11 @@ _FUNCTIONS_OF_ROWS = frozenset({*SIGNATURES, "generate_series", "unnest"})
 
 def bind_write(parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> Write:
     """Return the plan of a write, or raise `StatementError`; see `QueryBinder`."""
-    return _WriteBinder(parsed, catalog, expands_views=expands_views).statement()
+    if parsed.tree.key == "merge":
+        from crescando.query.bind.merge_binder import MergeBinder
+
+        return MergeBinder(parsed, catalog, expands_views=expands_views).statement()
+    return WriteBinder(parsed, catalog, expands_views=expands_views).statement()
 
 
 def width_mismatch(what: str, n_values: int, schema: TableSchema, targets: Sequence[ColumnDef]) -> str:
@@ -55,7 +59,7 @@ def width_mismatch(what: str, n_values: int, schema: TableSchema, targets: Seque
     )
 
 
-class _RowTerms(ExpressionBinder):
+class RowTerms(ExpressionBinder):
     """Binds expressions over one row."""
 
     def _call(self, node: Node) -> Expr:
@@ -67,7 +71,10 @@ class _RowTerms(ExpressionBinder):
         return super()._call(node)
 
 
-class _StorageTerms(_RowTerms):
+Terms = TypeVar("Terms", bound=RowTerms)
+
+
+class _StorageTerms(RowTerms):
     """Also refuses the calls that only a query can evaluate."""
 
     def _call(self, node: Node) -> Expr:
@@ -83,27 +90,30 @@ class _StorageTerms(_RowTerms):
         return term
 
 
-class _ReturnedTerms(_StorageTerms):
+class ReturningTerms(_StorageTerms):
     """Also refuses subqueries."""
 
     def _subquery(self, form: str, node: Node, tested: Node | None = None) -> Expr:
         raise self.parsed.unsupported(node, "a subquery is not supported in RETURNING")
 
 
-class _WriteBinder(QueryBinder):
+class WriteBinder(QueryBinder):
+    """Binds one write."""
+
     def __init__(self, parsed: Parsed, catalog: Catalog, *, expands_views: bool) -> None:
         super().__init__(parsed, catalog, expands_views=expands_views)
         self._node = parsed.tree
         self._schema = self._stored_table(self._node.this)
         self._sources = self.write(self._node)
         self._target, fields = self._sources.target, tuple(self._sources.target.fields)
-        self._label = fields[0].label or ""
+        self._label, self._item_number = fields[0].label or "", fields[0].item
         self._own = self._sources.outer.over(Names(fields, ((self._label, fields),), self._schema.name))
         """The scope that has only the target."""
         self._operands: dict[int, list[tuple[Node, plan.Query]]] = {}
         """The subqueries of the write's own expressions, by their offsets."""
 
     def statement(self) -> Write:
+        """Return its plan."""
         node = self._node
         write = self._insert() if node.key == "insert" else self._change()
         has_query = self._operands or self._sources.other or (isinstance(write, Insert) and write.query)
@@ -124,7 +134,7 @@ class _WriteBinder(QueryBinder):
             raise self._parsed.unsupported(node, problem)
         return schema
 
-    def _terms(self, kind: type[_RowTerms], scope: NameScope) -> _RowTerms:
+    def _terms(self, kind: type[Terms], scope: NameScope) -> Terms:
         return kind(scope, self._operand, self.uses, self._column_names)
 
     def _operand(self, node: Node, scope: NameScope) -> plan.Query:
@@ -135,7 +145,7 @@ class _WriteBinder(QueryBinder):
                 return query
         query = self.subquery(node, scope)
         uses = self._outer_uses.get(query)
-        if uses and not self._sources.other and all(_names_output(each.node) for each in uses):
+        if uses and not self._node.args.get("sources") and all(_names_output(each.node) for each in uses):
             query = self.subquery(node, self._sources.outer)
         while isinstance(query.root, plan.SubqueryScan) and not query.lock:
             query = query.root.query
@@ -161,9 +171,9 @@ class _WriteBinder(QueryBinder):
         for label, fields in versions.tables:
             is_before.update(dict.fromkeys(fields, label == "old"))
         scope = self._sources.outer.over(versions).over(self._sources.names)
-        stars = self._terms(_ReturnedTerms, scope)
+        stars = self._terms(ReturningTerms, scope)
         # A column of the target hides those of other tables.
-        terms = self._terms(_ReturnedTerms, scope.over(self._own.source)) if self._sources.other else stars
+        terms = self._terms(ReturningTerms, scope.over(self._own.source)) if self._sources.other else stars
         outputs = [x for item in clause.expressions for x in (stars if item.is_star else terms).outputs(item)]
         return Returning(outputs, is_before)
 
@@ -177,16 +187,16 @@ class _WriteBinder(QueryBinder):
                 raise self._parsed.error(node.args["sources"], problem, "42712")
             for each in _listed_items(other):
                 source = plan.Join(source, each, "INNER")
-        returning, terms = self._returning(), self._terms(_RowTerms, self._sources.scope())
+        returning, terms = self._returning(), self._terms(RowTerms, self._sources.scope())
         assignments = self._assignments(node, terms)
         if (condition := terms.clause(node, "where")) is not None:
             source = plan.Filter(source, condition, self.at(node.args["where"]))
         return Change(self._target, returning, location, Kind(node.key), source, assignments)
 
-    def _assignments(self, owner: Node, terms: _RowTerms) -> list[Assignment]:
+    def _assignments(self, owner: Node, terms: RowTerms) -> list[Assignment]:
         error, found, seen = self._parsed.error, list[Assignment](), set[str]()
         for item in owner.expressions:
-            if any(x.table and terms.scope.table(x)[0] is not self._target.fields[0] for x in item.columns):
+            if any(x.table and terms.scope.table(x)[0].item != self._item_number for x in item.columns):
                 raise error(item, "SET takes a list of column = expression")
             columns, right = [self._column(each.this) for each in item.columns], item.expression
             if right.key == "default" and owner.key == "update":
@@ -235,7 +245,7 @@ class _WriteBinder(QueryBinder):
     # INSERT.
     def _insert(self) -> Insert:
         node, returning = self._node, self._returning()
-        targets, conflict, source = self._targets(), self._conflict(), node.expression
+        targets, conflict, source = self._targets(node.columns), self._conflict(), node.expression
         query, rows, computed = None, list[Sequence[Any]](), list[int]()
         if not source:
             rows, computed = [[DEFAULT] * len(targets)], [0]
@@ -256,8 +266,8 @@ class _WriteBinder(QueryBinder):
             conflict=conflict,
         )
 
-    def _targets(self) -> Sequence[ColumnDef]:
-        if not (listed := self._node.columns):
+    def _targets(self, listed: Sequence[Node]) -> Sequence[ColumnDef]:
+        if not listed:
             return self._schema.columns
         targets = list(map(self._column, listed))
         counts = Counter(each.name for each in targets)
@@ -309,13 +319,13 @@ class _WriteBinder(QueryBinder):
         defaults = ((at, self._sequence_default(each)) for at, each in enumerate(targets) if at in calling)
         return {at: each for at, each in defaults if each}
 
-    def _cell(self, node: Node, terms: _RowTerms) -> object:
+    def _cell(self, node: Node, terms: RowTerms) -> object:
         """Bind an item of VALUES. One that uses a sequence, and so may block, becomes a subquery."""
         if node.key == "default":
             return DEFAULT
         if not (node.args and has_sequence_call(node)):
             return terms.expression(node)
-        return _as_subquery(self._terms(_RowTerms, terms.scope).expression(node), self.at(node))
+        return _as_subquery(self._terms(RowTerms, terms.scope).expression(node), self.at(node))
 
     def _conflict(self) -> Conflict | None:
         parsed, clause = self._parsed, self._node.args.get("conflict")

@@ -92,3 +92,22 @@ def with_limit(query: plan.Query, count: Expr | None) -> plan.Query:
     if count is not None:
         new = plan.Limit(new, count, None, query.location, query.location)
     return query.with_root(walk.replaced(query.root, old, new))
+
+
+def with_window(scan: plan.Leaf, function: str, location: plan.Location) -> plan.Query:
+    """Return the query ``SELECT function() OVER (), *``."""
+    call = plan.Aggregation(
+        function,
+        arguments=[],
+        is_distinct=False,
+        filter=None,
+        order=[],
+        within=[],
+        window=plan.Over([], [], None),
+        ignores_nulls=False,
+    )
+    outputs = [
+        plan.Output(function, plan.Reference(call, location), location),
+        *outputs_of(scan.fields, location),
+    ]
+    return plan.Query(plan.Project(plan.Window(scan, [call]), outputs), location)

@@ -49,6 +49,7 @@ from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
+from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import retrying
 from crescando.transactions.versions import is_equivalent
@@ -242,6 +243,25 @@ class WritePlan(RequestPlan):
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
         return retrying(run.dispatcher, partial(self._attempt, run, self._execution(params)), run.left_s)
+
+    def in_own_transaction(self, run: StatementRun, execute: Callable[[Self], WriteResult]) -> WriteResult:
+        """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict."""
+        home = run.dispatcher
+
+        def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
+            catalog = dispatcher.catalog()
+            plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
+            run.dispatcher = dispatcher
+            try:
+                with dispatcher.writing():
+                    result = execute(plan)
+            finally:
+                run.dispatcher = home
+            run.check()
+            run.track(dispatcher)
+            return result
+
+        return retrying(home, attempt, run.left_s)
 
     def _attempt(self, run: StatementRun, execution: _Execution, dispatcher: Dispatcher) -> WriteResult:
         """Write in a transaction, and compute the RETURNING list."""

@@ -302,6 +302,14 @@ class InsertPlan(WritePlan):
             return super().batch(run, sets)
         return [self._number(run, self.values(each), len(self._rows)) for each in sets]
 
+    def with_rows(self, run: StatementRun, values: ParamValues, rows: Answer) -> ParamValues:
+        """Return the parameters of `request` or `typed_rows`, for a caller that has run the query itself."""
+        return self._number(run, ParamValues({**values, ROWS: rows}), len(rows))
+
+    def typed_rows(self, values: ParamValues) -> TypedRows:
+        """Return the rows of `with_rows` with their defaults, but without identity values."""
+        return self._intake(values)
+
     def _number(self, run: StatementRun, values: ParamValues, n_rows: int) -> ParamValues:
         """Add the values of the defaults that call ``nextval``."""
         if self._numbered:

@@ -12,30 +12,19 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, NoReturn
 
-import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
-from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.functions import LOOKUP
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
+from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
     ReadFailedError,
     TableChangedError,
     TransactionTooLargeError,
 )
-from crescando.expressions.binder.bind import Binder
-from crescando.expressions.binder.generated import with_generated_assignments
-from crescando.expressions.binder.sizes import checked_size
 from crescando.expressions.binder.template import Params, ReturnedColumn, Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName, Expr
@@ -51,25 +40,20 @@ from crescando.query.logical.plan import Invocation, Query, Subquery, operands
 from crescando.query.logical.volatility import has_effect, uses_sequence
 from crescando.query.logical.writes import Change, Write, is_only_for_queries
 from crescando.query.writes.base import WritePlan
-from crescando.query.writes.equal_rows import drawn_separately
 from crescando.query.writes.failures import Failure, depends_on_rows, reporting, without_failed
 from crescando.query.writes.handles import undone_on_failure
 from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.listed_rows import ListedRows
 from crescando.query.writes.merged import matches_many, merged_or, run_merged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
-from crescando.schema import DataType
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.equal_rows import OCCURRENCE, occurrences
-from crescando.transactions.layout import TableLayout, condition, shifted
 from crescando.transactions.merging import merge as merging
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.overlay import CHANGED_MAX
-from crescando.transactions.retry import retrying
-from crescando.types import FULL_RING
 
 
 def needs_query(change: Change) -> bool:
@@ -164,22 +148,9 @@ class JoinedWrite(WritePlan):
             raise
 
     def _run_in_transaction(self, run: StatementRun, params: Any, n_rows_max: int) -> WriteResult:
-        home = run.dispatcher
-
-        def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
-            catalog = dispatcher.catalog()
-            plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
-            run.dispatcher = dispatcher
-            try:
-                with dispatcher.writing():
-                    result = plan._execute(run, params, n_rows_max, has_own_transaction=True)
-            finally:
-                run.dispatcher = home
-            run.check()
-            run.track(dispatcher)
-            return result
-
-        return retrying(home, attempt, run.left_s)
+        return self.in_own_transaction(
+            run, lambda plan: plan._execute(run, params, n_rows_max, has_own_transaction=True)
+        )
 
     def _select(self, run: StatementRun, params: Params) -> Answer:
         """Run the query and, if the transaction takes locks, lock its rows."""
@@ -230,22 +201,11 @@ class JoinedWrite(WritePlan):
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
         identity, new, foreign = self.input.rows(answer)
-        seed = int.from_bytes(dispatcher.nonce()[:7])
-        refs = [ColumnRef(each.id, each.type) for each in map(self.schema.column, self._identity)]
-        if self.input.numbers_rows:
-            identity = _with_occurrences(seed, identity)
-            first = np.flatnonzero(identity[-1].values == 0)
-            request = replace(
-                self._request(
-                    values, seed, refs, [take(x, first) for x in identity[:-1]], [take(x, first) for x in new]
-                ),
-                numbered=self._request(values, seed, [*refs, OCCURRENCE], identity, new),
-            )
-        else:
-            request = self._request(values, seed, refs, identity, new)
+        rows = ListedRows(dispatcher, self.schema, self._identity, identity, self.input.numbers_rows)
+        request = rows.restrict(self.constants_request(values), new)
 
         def outputs(returned: Answer) -> Answer:
-            return self._returned(returned, values, seed, identity, foreign)
+            return self._returned(returned, values, rows, foreign)
 
         if self.returning:  # Type errors must be reported before the write.
             empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
@@ -259,75 +219,19 @@ class JoinedWrite(WritePlan):
             result: WriteResult = run.track(handle).result(run.left_s)
             return result if result.returned is None else replace(result, returned=outputs(result.returned))
 
-    def _request(
-        self,
-        values: ParamValues,
-        seed: int,
-        refs: Sequence[ColumnRef],
-        identity: Sequence[Column],
-        assigned: Sequence[Column],
-    ) -> Request:
-        """Return the write of the rows whose columns `refs` have the values of `identity`."""
-        schema, hashes = self.schema, _hashes(seed, identity)
-        request = self.constants_request(values)
-        parameters = list(request.parameters)
-
-        def parameter(value: Any, kind: DataType) -> Parameter:
-            parameters.append(value)
-            return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
-
-        hashed = Apply("hash_row", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
-        where: Term | None
-        if not len(hashes):
-            where = parameter(False, DataType.BOOL)
-        elif schema.declared_key:
-            keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
-            where, listed = TableLayout(schema).key_predicate(keys, seed)
-            assert where is not None
-            where = shifted(where, len(parameters))
-            parameters += listed
-        else:
-            where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
-        assignments, all_keys = list(request.shape.assignments), None
-        if OCCURRENCE in refs:
-            assignments = [Assignment(x.column, drawn_separately(x.term)) for x in assignments]
-        for at, column in enumerate(assigned):
-            # A key that is not listed yields NULL.
-            if column.valid is None:
-                listed_keys = all_keys = all_keys or parameter(tuple(hashes.tolist()), DataType.INT64)
-            else:
-                listed_keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
-            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
-            term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
-            assignments[at] = Assignment(assignments[at].column, term)
-        binder = Binder(schema, {})
-        complete = with_generated_assignments(binder, schema, assignments, len(parameters))
-        parameters += (slot.stored for slot in binder.slots)
-        shape = replace(request.shape, where=where, assignments=complete, names=-1)
-        is_everywhere = carries_positions(schema) or not len(hashes)
-        ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
-        request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)
-        return checked_size(request, self._home.backend.request_bytes_max)
-
     def _returned(
         self,
         returned: Answer,
         values: ParamValues,
-        seed: int,
-        identity: Sequence[Column],
+        rows: ListedRows,
         foreign: Sequence[Column],
     ) -> Answer:
         """Evaluate RETURNING on the written rows, joined with the query's columns of other tables."""
         names, columns = list(returned.names), list(returned._columns)
         if foreign:
-            hashes = _hashes(seed, identity)
-            order = np.argsort(hashes)
-            written = columns[: len(self._identity)]
-            if self.input.numbers_rows:
-                written = _with_occurrences(seed, written)
-            rows = order[np.searchsorted(hashes[order], _hashes(seed, written))]
+            positions = rows.positions_of(columns[: len(self._identity)])
             names += self.returned_terms.foreign
-            columns += (take(column, rows) for column in foreign)
+            columns += (take(column, positions) for column in foreign)
         evaluator = RowEvaluator(names, columns, "RETURNING", values)
         labels, terms = zip(*self.returned_terms.outputs, strict=True)
         return Answer.of(returned.position, labels, list(map(evaluator.compute, terms)))
@@ -343,16 +247,3 @@ class JoinedWrite(WritePlan):
             f"{what}, in one transaction with its query",
             *indented(self._query.whole.explain(run, params)),
         ]
-
-
-def _with_occurrences(seed: int, rows: Sequence[Column]) -> list[Column]:
-    numbers = occurrences(_hashes(seed, rows).tolist())
-    return [*rows, Column(DataType.INT64, np.array(numbers, np.int64))]
-
-
-def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:
-    """Return what ``hash_row`` gives for each row."""
-    if not len(columns[0]):
-        return np.zeros(0, np.int64)
-    hashed = hash_rows([as_value([seed], DataType.INT64), *map(from_column, columns)])
-    return hashed.broadcast(len(columns[0])).data

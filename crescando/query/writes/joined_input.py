@@ -28,10 +28,10 @@ from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import outputs_of, selecting
+from crescando.query.logical.building import selecting, with_window
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.logical.writes import Assignment, Change
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType, TableSchema
 
 
 class SelectedRows(NamedTuple):
@@ -66,7 +66,7 @@ class JoinedInput:
     ) -> None:
         target, location = change.target, change.location
         self._schema, self._assignments = target.schema, assignments
-        source, values = _with_values(change.source, assignments, location)
+        source, values = with_values(change.source, assignments, location)
         source = walk.replaced(change.input, change.source, source)
         unidentified = selecting(source, values, location)
         used = set(unidentified.operands)
@@ -92,7 +92,7 @@ class JoinedInput:
         # A row with several partners is written once.
         root, keys = query.root, [self._exact(name, old[name]) for name in self.identity]
         if self.numbers_rows:
-            numbered = _with_window(
+            numbered = with_window(
                 replace(target, fields=list(map(replace, target.fields))), "row_number", location
             )
             scan = plan.SubqueryScan.of(numbered, [plan.Field("row number", "", 0), *target.fields])
@@ -114,16 +114,18 @@ class JoinedInput:
         columns, assigned = iter(outputs), []
         for assignment in self._assignments:
             if len(assignment.columns) > 1:
-                _require_one_row(next(columns))
-            for each in assignment.columns:
-                target = replace(each, nullable=True)  # The write itself rejects NULL, as any other does.
-                assigned.append(
-                    fitted_column(self._schema.name, target, coerced_column(next(columns), target))
-                )
+                require_one_row(next(columns))
+            assigned += (as_stored(self._schema, each, next(columns)) for each in assignment.columns)
         return assigned, list(columns)
 
 
-def _with_values(
+def as_stored(table: TableSchema, column: ColumnDef, values: Column) -> Column:
+    """Convert values to the type of their column. The write itself rejects NULL, as any other does."""
+    target = replace(column, nullable=True)
+    return fitted_column(table.name, target, coerced_column(values, target))
+
+
+def with_values(
     source: plan.Operator, assignments: Sequence[Assignment], location: plan.Location
 ) -> tuple[plan.Operator, list[Expr]]:
     """Return the assigned values, and a source that provides them."""
@@ -132,7 +134,7 @@ def _with_values(
         match value:
             case plan.Reference(target=plan.Subquery(query=query)) if len(columns) > 1:
                 # One join, so that all values come from the same row; the count reveals a second one.
-                counted = _with_window(plan.SubqueryScan.of(query), "count", location)
+                counted = with_window(plan.SubqueryScan.of(query), "count", location)
                 counted.outer = query.outer
                 scan = replace(plan.SubqueryScan.of(counted), is_lateral=True)
                 source = plan.Join(source, scan, "LEFT", Literal(True))
@@ -142,25 +144,7 @@ def _with_values(
     return source, values
 
 
-def _with_window(scan: plan.Leaf, function: str, location: plan.Location) -> plan.Query:
-    """Return the query ``SELECT function() OVER (), *``."""
-    call = plan.Aggregation(
-        function,
-        arguments=[],
-        is_distinct=False,
-        filter=None,
-        order=[],
-        within=[],
-        window=plan.Over([], [], None),
-        ignores_nulls=False,
-    )
-    outputs = [
-        plan.Output(function, plan.Reference(call, location), location),
-        *outputs_of(scan.fields, location),
-    ]
-    return plan.Query(plan.Project(plan.Window(scan, [call]), outputs), location)
-
-
-def _require_one_row(counts: Column) -> None:
+def require_one_row(counts: Column) -> None:
+    """Raise if a subquery of `with_values` has returned several rows."""
     if (most := max(map(int, filter(None, counts.to_list())), default=0)) > 1:
         raise ReadFailedError(f"a subquery used as a row returned {most} rows; use LIMIT 1", sqlstate="21000")

@@ -1,9 +1,10 @@
-"""Chooses the plan of an INSERT, UPDATE or DELETE."""
+"""Chooses the plan of an INSERT, UPDATE, DELETE or MERGE."""
 
 from __future__ import annotations
 
 from crescando.query.bind.write_binder import bind_write
 from crescando.query.execute.plans import PlanContext
+from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.writes import Change as ChangeOperator
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.change import UpdateOrDelete
@@ -13,8 +14,12 @@ from crescando.query.writes.joined import JoinedWrite, needs_query
 
 
 def plan_write(context: PlanContext) -> WritePlan:
-    """Plan an INSERT, UPDATE or DELETE."""
+    """Plan a write."""
     write = bind_write(context.parsed, context.catalog)
+    if isinstance(write, MergeInto):
+        from crescando.query.writes.merge_into import MergePlan
+
+        return MergePlan(context, write)
     if not isinstance(write, ChangeOperator):
         return InsertPlan(context, write)
     if needs_query(write):

@@ -1,7 +1,7 @@
 """The parser of both dialects. `parse` recognises the kind of a statement in the store's dialect.
 
-It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries` and `writes`, and for DDL
-`stored`, `elements`, `alterations` and `definitions`.
+It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries`, `writes` and `merges`, and
+for DDL `stored`, `elements`, `alterations` and `definitions`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ _OTHER_STATEMENTS = {
     "describe": "use table.schema, or .schema in the shell",
     "show": "use store.tables(), or .tables in the shell",
     "copy": "use crescando load or crescando export",
-    "merge": "use INSERT ... ON CONFLICT",
 }
 _DDL = ("create", "drop", "alter", "truncate", "comment", "analyze", "vacuum", "reindex", "set", "pragma")
 _UNRESERVED = (

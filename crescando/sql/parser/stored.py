@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from crescando.sql.dialects import Level
-from crescando.sql.parser.writes import Writes
+from crescando.sql.parser.merges import Merges
 from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tokens import Token
 from crescando.sql.tree import Node
@@ -18,7 +18,7 @@ from crescando.sql.tree import Node
 _LIKES = {"!~~*": "NOT ILIKE", "~~*": "ILIKE", "!~~": "NOT LIKE", "~~": "LIKE"}
 
 
-class StoredParser(Writes):
+class StoredParser(Merges):
     """The part of the parser that produces ``stored`` nodes, whose value is the string for the catalog.
 
     In PostgreSQL's dialect it produces ordinary expressions, from which the binder derives those nodes.

@@ -18,6 +18,7 @@ from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import cast_node, unsupported
 from crescando.sql.postgres.meanings import is_record, source_type
+from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.reader import column_type_of, declared_of
 from crescando.sql.postgres.scope import (
     columns_of,
@@ -34,7 +35,6 @@ from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_typ
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
-from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, binary, identifier, literal
 

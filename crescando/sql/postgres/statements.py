@@ -23,6 +23,7 @@ from crescando.sql.postgres import locales
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
 from crescando.sql.postgres.source_settings import types_within
@@ -31,17 +32,16 @@ from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.user_types import names_unread_type
 from crescando.sql.postgres.values import Derivation, Value, named, scalar
-from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import SET_OPERATIONS, Node
 from crescando.sql.view_locks import has_locking_view
 
-_WRITES = ("insert", "update", "delete")
+_WRITES = ("insert", "update", "delete", "merge")
 _DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment")
 # fmt: off
 _OTHERS = frozenset({
     "abort", "begin", "call", "checkpoint", "close", "cluster", "commit", "copy", "deallocate", "declare",
-    "discard", "do", "end", "execute", "fetch", "grant", "import", "listen", "load", "merge", "move",
+    "discard", "do", "end", "execute", "fetch", "grant", "import", "listen", "load", "move",
     "notify", "prepare", "reassign", "refresh", "release", "reset", "revoke", "rollback", "savepoint",
     "security", "set", "show", "start", "unlisten",
 })
@@ -59,8 +59,8 @@ _OF_SERVER = {
 class Translated:
     """A bound statement. Callers share it, and must not change it.
 
-    `kind` is "query", "insert", "update", "delete", "ddl", "explain", "other" (a command for the session)
-    or "empty". The last two have no `source`.
+    `kind` is "query", "insert", "update", "delete", "merge", "ddl", "explain", "other" (a command for the
+    session) or "empty". The last two have no `source`.
     """
 
     kind: str

@@ -89,7 +89,7 @@ class PostgresTranslator:
         try:
             translated, template = statement.bound(schemas, oids, self._system)
         except PostgresError as error:
-            if statement.kind in ("insert", "update") and concerns_value(error.sqlstate):
+            if statement.kind in ("insert", "update", "merge") and concerns_value(error.sqlstate):
                 Diagnosis(text, schemas, oids, self._system).explain_literal(error)
             raise
         has_table = any(each and each.kind in ("table", "view") for each in translated.used.values())

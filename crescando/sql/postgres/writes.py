@@ -48,8 +48,8 @@ class _Inserted(NamedTuple):
     scope: Scope
 
 
-class StatementBinder(SelectBinder):
-    """Binds the tree of one statement. In the tree that it returns, each literal is a `LiteralSlot`."""
+class WriteBinder(SelectBinder):
+    """The part of the binder for writes."""
 
     _inserted: _Inserted | None = None
 
@@ -59,7 +59,7 @@ class StatementBinder(SelectBinder):
         schema, alias, target = self.target(table)
         if table.alias and table.args["alias"].columns:
             raise PostgresError("42601", 'syntax error at or near "("', position=position_of(table))
-        clauses = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
+        clauses = self._clauses(node, schema, alias)
         tree = Node(node.key, node.start, this=target, **clauses, with_=ctes)
         outputs: list[Value] = []
         if "returning" in node.args:
@@ -72,6 +72,10 @@ class StatementBinder(SelectBinder):
         if self.scope.marked:
             tree.args["sources"] = with_presence(clauses["sources"], self.scope)
         return tree, outputs
+
+    def _clauses(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
+        """Bind the clauses before RETURNING, and enter the scope of that."""
+        return (self._insert if node.key == "insert" else self._change)(node, schema, alias)
 
     def _bound(self, node: Node) -> Value:
         insert = self._inserted
@@ -104,28 +108,20 @@ class StatementBinder(SelectBinder):
 
     def _insert(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         args, source = node.args, node.expression
-        names = [each.name for each in node.columns]
-        columns = [_column(schema, name) for name in names] or list(schema.columns)
+        names, columns = [each.name for each in node.columns], target_columns(node, schema)
         rows: list[list[Value]] = []
-
-        def check_width(width: int) -> None:
-            if width > len(columns):
-                raise PostgresError("42601", "INSERT has more expressions than target columns")
-            if width < len(names):
-                raise PostgresError("42601", "INSERT has more target columns than expressions")
-            del columns[width:]
 
         if source and source.key == "values" and not source.expressions[1:] and set_calls([source]):
             source = Node("select", source.start, expressions=source.expressions[0].expressions)
         if source is None:
             tree = None
         elif source.key == "values" and list(source.args) == ["expressions"]:
-            check_width(len(source.expressions[0].expressions))
+            columns = inserted_columns(node, columns, len(source.expressions[0].expressions))
             items = [row for each in source.expressions for row in self._rows(each, schema, columns, rows)]
             tree = Node("values", expressions=items)
         else:
             query = self.query(source.this if list(source.args) == ["this"] else source)
-            check_width(len(query.outputs))
+            columns = inserted_columns(node, columns, len(query.outputs))
             tree = query.converted(lambda n, value: self._stored(value, schema, columns[n]))[0]
             tree = Node("subquery", this=tree) if tree.key == "values" and len(tree.args) > 1 else tree
         names = names if source is None else [each.name for each in columns]
@@ -271,6 +267,20 @@ class StatementBinder(SelectBinder):
             return [Node("assignment", columns=node.columns, expression=value, is_row=True)]
         pairs = zip(node.columns, (stored(*each) for each in enumerate(row)), strict=True)
         return [Node("assignment", columns=[x], expression=y.bare or y.node, is_row=False) for x, y in pairs]
+
+
+def target_columns(insert: Node, schema: TableSchema) -> list[ColumnDef]:
+    """Return the columns that an INSERT names, or else all."""
+    return [_column(schema, each.name) for each in insert.columns] or list(schema.columns)
+
+
+def inserted_columns(insert: Node, targets: list[ColumnDef], width: int) -> list[ColumnDef]:
+    """Return those of the `target_columns` that rows with `width` values fill."""
+    if width > len(targets):
+        raise PostgresError("42601", "INSERT has more expressions than target columns")
+    if width < len(insert.columns):
+        raise PostgresError("42601", "INSERT has more target columns than expressions")
+    return targets[:width]
 
 
 def _cell(string: str, digits: str, word: str) -> object:

@@ -124,6 +124,12 @@ SELECT schema_name FROM information_schema.schemata WHERE schema_name !~ '^pg_'
 SELECT table_name, view_definition IS NULL FROM information_schema.views WHERE table_schema = 'public'
 SELECT grantor, grantee, privilege_type, is_grantable FROM information_schema.table_privileges WHERE table_name = 't'
 SELECT grantee, privilege_type FROM information_schema.role_table_grants WHERE table_name = 't'
+MERGE INTO t USING own ON true WHEN MATCHED THEN DELETE | MERGE INTO t USING own ON t.id = own.id WHEN MATCHED THEN UPDATE SET n = 5
+MERGE INTO t USING own ON false WHEN NOT MATCHED THEN INSERT (id) VALUES (7) | MERGE INTO t USING own ON true WHEN MATCHED THEN UPDATE SET n = n + 1
+MERGE INTO t USING own ON false WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT (id) VALUES (7)
+MERGE INTO own USING t ON false WHEN MATCHED THEN DELETE | MERGE INTO t USING own ON true WHEN MATCHED THEN DO NOTHING
+MERGE INTO own USING parent ON true WHEN MATCHED THEN UPDATE SET v = (SELECT max(v) FROM t)
+MERGE INTO counted USING own ON false WHEN NOT MATCHED THEN INSERT (x) VALUES (1)
 """
 """Each runs as ``ann`` after each of `GRANTS`, and is rolled back."""
 

@@ -129,6 +129,7 @@ def test_dbt_behaves_as_on_postgresql(ours, referee, tmp_path):  # noqa: F811
     expected = build_twice(Project("dbt_project", tmp_path, referee))
 
     assert [len(expected[-1][each]) for each in ("journal", "latest", "order_history")] == [2, 3, 4]
+    assert [len(expected[-1][each]) for each in ("merged", "yearly")] == [4, 3]
     assert build_twice(Project("dbt_project", tmp_path, ours)) == expected
 
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 
 from crescando.sql.postgres.deparse.queries import Deparser
 from crescando.sql.postgres.deparse.tracer import Tracer
+from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.types import Type
 from crescando.sql.postgres.values import assigned, scalar
-from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.tree import Node
 
 

@@ -309,5 +309,4 @@ _NOT_SUPPORTED = {
     **dict.fromkeys(("call", "checkpoint", "cluster"), ""),
     **dict.fromkeys(("import", "load", "refresh", "security label"), ""),
     **dict.fromkeys(("listen", "notify"), "Use a change feed of the Python API."),
-    "merge": "Use INSERT ... ON CONFLICT.",
 }

@@ -62,7 +62,7 @@ from crescando_postgres.types import ResultField, oids
 ATTEMPTS_MAX = 64
 """Consecutive schema changes that one statement survives."""
 
-_WRITES = ("insert", "update", "delete")
+_WRITES = ("insert", "update", "delete", "merge")
 _RESULTS = (crescando.Answer, crescando.WriteResult, crescando.AnswerStream)
 _UNSIZED = {oids.BPCHAR: "bpchar", oids.TYPES[oids.BPCHAR].array_oid: "bpchar[]"}
 """The usual name of these types would mean ``char(1)``."""
@@ -622,7 +622,7 @@ class Executor:
         with within(text, command.text):
             plan = await self.planner.prepare(command.text, declared)
         if plan.translated.kind not in ("query", *_WRITES):
-            raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
+            raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES")
         self.statements.add(command.name, plan, text)
 
     async def _execute(self, command: commands.Execute, is_last: bool) -> Result:

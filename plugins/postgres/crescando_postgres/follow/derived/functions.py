@@ -20,9 +20,9 @@ from crescando.catalog.source_objects import SourceObjects
 from crescando.errors import PostgresError
 from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
+from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
 from crescando.sql.postgres.source_citext import citext_schemas
-from crescando.sql.postgres.writes import StatementBinder
 from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import Node

@@ -1,0 +1,130 @@
+"""Restricts an UPDATE or DELETE to the rows that a query has selected, and assigns its values to them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import hashable
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.values import from_column
+from crescando.engine.statement.functions import LOOKUP
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Parameter, Term
+from crescando.expressions.binder.bind import Binder
+from crescando.expressions.binder.generated import with_generated_assignments
+from crescando.expressions.binder.sizes import checked_size
+from crescando.expressions.values.columns import take
+from crescando.protocol.requests import Request
+from crescando.query.writes.equal_rows import drawn_separately
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.equal_rows import OCCURRENCE, occurrences
+from crescando.transactions.layout import TableLayout, condition, shifted
+from crescando.types import FULL_RING
+
+
+class ListedRows:
+    """The rows of a table whose columns `names` have the values of `identity`; see `joined_input`.
+
+    If it `numbers_rows`, each entry stands for one of several equal rows. Otherwise it stands for them all.
+    """
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        schema: TableSchema,
+        names: Sequence[str],
+        identity: Sequence[Column],
+        numbers_rows: bool,
+    ) -> None:
+        self._schema, self._numbers_rows = schema, numbers_rows
+        self._seed = int.from_bytes(dispatcher.nonce()[:7])
+        self._bytes_max = dispatcher.home.backend.request_bytes_max
+        self._refs = [ColumnRef(each.id, each.type) for each in map(schema.column, names)]
+        self._identity = self._with_occurrences(identity)
+
+    def _with_occurrences(self, rows: Sequence[Column]) -> list[Column]:
+        if not self._numbers_rows:
+            return list(rows)
+        numbers = occurrences(row_hashes(self._seed, rows).tolist())
+        return [*rows, Column(DataType.INT64, np.array(numbers, np.int64))]
+
+    def positions_of(self, written: Sequence[Column]) -> np.ndarray:
+        """Return the position in the list of each row that the write has returned, given its identity."""
+        hashes = row_hashes(self._seed, self._identity)
+        order = np.argsort(hashes)
+        return order[np.searchsorted(hashes[order], row_hashes(self._seed, self._with_occurrences(written)))]
+
+    def restrict(self, request: Request, assigned: Sequence[Column]) -> Request:
+        """Restrict a write of all rows. The values of `assigned` replace those of its first assignments."""
+        if not self._numbers_rows:
+            return self._request(request, self._refs, self._identity, assigned)
+        *identity, numbers = self._identity
+        first = np.flatnonzero(numbers.values == 0)
+        of_first = self._request(
+            request, self._refs, [take(x, first) for x in identity], [take(x, first) for x in assigned]
+        )
+        numbered = self._request(request, [*self._refs, OCCURRENCE], self._identity, assigned)
+        return replace(of_first, numbered=numbered)
+
+    def _request(
+        self,
+        request: Request,
+        refs: Sequence[ColumnRef],
+        identity: Sequence[Column],
+        assigned: Sequence[Column],
+    ) -> Request:
+        """Return the write of the rows whose columns `refs` have the values of `identity`."""
+        schema, seed = self._schema, self._seed
+        hashes, parameters = row_hashes(seed, identity), list(request.parameters)
+
+        def parameter(value: Any, kind: DataType) -> Parameter:
+            parameters.append(value)
+            return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
+
+        hashed = Apply("hash_row", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
+        where: Term | None
+        if not len(hashes):
+            where = parameter(False, DataType.BOOL)
+        elif schema.declared_key:
+            keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
+            where, listed = TableLayout(schema).key_predicate(keys, seed)
+            assert where is not None
+            where = shifted(where, len(parameters))
+            parameters += listed
+        else:
+            where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
+        assignments, all_keys = list(request.shape.assignments), None
+        if OCCURRENCE in refs:
+            assignments = [Assignment(x.column, drawn_separately(x.term)) for x in assignments]
+        for at, column in enumerate(assigned):
+            # A key that is not listed yields NULL.
+            if column.valid is None:
+                listed_keys = all_keys = all_keys or parameter(tuple(hashes.tolist()), DataType.INT64)
+            else:
+                listed_keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
+            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
+            term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
+            assignments[at] = Assignment(assignments[at].column, term)
+        binder = Binder(schema, {})
+        complete = with_generated_assignments(binder, schema, assignments, len(parameters))
+        parameters += (slot.stored for slot in binder.slots)
+        shape = replace(request.shape, where=where, assignments=complete, names=-1)
+        is_everywhere = carries_positions(schema) or not len(hashes)
+        ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
+        request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)
+        return checked_size(request, self._bytes_max)
+
+
+def row_hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:
+    """Return what ``hash_row`` gives for each row."""
+    if not len(columns[0]):
+        return np.zeros(0, np.int64)
+    hashed = hash_rows([as_value([seed], DataType.INT64), *map(from_column, columns)])
+    return hashed.broadcast(len(columns[0])).data

@@ -1,0 +1,2 @@
+{{ config(materialized="table", event_time="changed") }}
+select id, status, changed from {{ ref("staged") }}
