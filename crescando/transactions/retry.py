@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
+from crescando._clock import time
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.client.futures.promise import Promise
@@ -38,8 +39,17 @@ BACKOFF_S, BACKOFF_MAX_S = 0.002, PAUSE_S_MAX
 WATCH_S = 0.02
 """Delay before an attempt's deadline is first checked."""
 
+STARVED_S = 1.0
+"""How long a statement on a long table retries its transaction before it becomes a merge, if it can."""
+
 _WHAT = "the transaction"
 _ADVICE = "read fewer rows, or raise timeout_s"
+
+
+def is_starved(home: Dispatcher, table_id: int, start_s: float, n_conflicts: int) -> bool:
+    """Return whether other writes keep overtaking a statement that began at the monotonic time `start_s`."""
+    is_overdue = n_conflicts > 1 and time.monotonic() - start_s >= STARVED_S
+    return is_overdue and table_id in home.backend.long_tables
 
 
 class RetryPolicy:

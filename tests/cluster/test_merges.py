@@ -4,6 +4,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
+from itertools import count
 from unittest.mock import patch
 
 import numpy as np
@@ -21,6 +22,7 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
+from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
 from tests.branches import all_large
 from tests.cluster.test_large_writes import eventually
@@ -228,3 +230,63 @@ def test_a_merge_that_does_not_fit_changes_nothing():
         assert one(store, "SELECT max(length(name)) FROM t") == (len(str(N_ROWS)),)
         assert is_tidy(store)
         eventually(lambda: store.sql(JOINED).affected)
+
+
+def _two_tables(store, definition, n_rows):
+    store.sql("CREATE TABLE s (id INT PRIMARY KEY, x FLOAT8)")
+    store.table("s").insert({"id": np.arange(n_rows), "x": np.arange(n_rows, dtype=float)}).result()
+    store.sql(f"CREATE TABLE t (id INT PRIMARY KEY, {definition})")
+    store.sql("INSERT INTO t SELECT id, id FROM s WHERE id % 2 = 0")
+
+
+PROPOSED = "INSERT INTO t SELECT id, id FROM s WHERE id >= ? ON CONFLICT"
+
+
+@pytest.mark.parametrize(
+    ("definition", "statement"),
+    [
+        ("n INT", f"{PROPOSED} (id) DO UPDATE SET id = excluded.id RETURNING id"),
+        ("n FLOAT8 UNIQUE", f"{PROPOSED} DO NOTHING"),
+        ("n FLOAT8", "UPDATE t SET n = s.id + ? + 1 FROM s WHERE s.x = t.n"),
+        ("n INT UNIQUE NULLS NOT DISTINCT", f"{PROPOSED} (n) DO UPDATE SET n = -t.n"),
+        ("n INT", f"{PROPOSED} (id) DO UPDATE SET n = t.n / excluded.n"),
+        ("n INT", f"{PROPOSED} (id) DO UPDATE SET n = t.n + 2147483600"),
+    ],
+)
+def test_the_size_of_a_statement_does_not_change_its_outcome(definition, statement, monkeypatch):
+    def outcome(large_rows):
+        monkeypatch.setattr("crescando.transactions.merging.merge.LARGE_ROWS", large_rows)
+        with crescando.open() as store:
+            _two_tables(store, definition, 100)
+            try:
+                result = store.sql(statement, [0]).affected
+            except RowsRejectedError as error:
+                result = error.sqlstate, error.affected, error.rejected
+            return result, sorted(store.sql("SELECT * FROM t").rows())
+
+    with patch.object(Merge, "__init__", autospec=True, side_effect=Merge.__init__) as begun:
+        small = outcome(1_000)
+        assert not begun.called
+        assert outcome(10) == small
+        assert begun.called
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["UPDATE t SET id = -id - 1 WHERE n = 0 AND id % 100 = 1", f"{JOINED} AND t.n = 0 AND id % 100 = 1"],
+)
+def test_a_starved_statement_becomes_a_merge(merges, monkeypatch, statement):
+    monkeypatch.setattr("crescando.transactions.retry.STARVED_S", 0.0)
+    commit, keys = TransactionDispatcher.commit_steps, count(1, 100)
+    with crescando.open() as store:
+        other = filled(store).session("other")
+        eventually(lambda: store._dispatcher.backend.long_tables)
+
+        def overtaken(transaction, *arguments):
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(other.sql, "UPDATE t SET n = 1 WHERE id = ?", [next(keys)]).result()
+            return commit(transaction, *arguments)
+
+        monkeypatch.setattr(TransactionDispatcher, "commit_steps", overtaken)
+        assert store.sql(statement).affected == len(range(201, N_ROWS, 100))
+        assert merges.call_count == 1

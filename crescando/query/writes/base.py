@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import count
 from typing import Any, Self
 
 import msgspec
 
+from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
@@ -17,6 +19,7 @@ from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     TableChangedError,
+    TransactionTooLargeError,
 )
 from crescando.expressions.binder.template import Params, ReturnedColumn
 from crescando.expressions.expression import (
@@ -51,7 +54,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.infallible import is_total
-from crescando.transactions.retry import retrying
+from crescando.transactions.retry import is_starved, retrying
 from crescando.transactions.versions import is_equivalent
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
@@ -244,11 +247,18 @@ class WritePlan(RequestPlan):
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
         return retrying(run.dispatcher, partial(self._attempt, run, self._execution(params)), run.left_s)
 
-    def in_own_transaction(self, run: StatementRun, execute: Callable[[Self], WriteResult]) -> WriteResult:
-        """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict."""
-        home = run.dispatcher
+    def in_own_transaction(
+        self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_give_up: bool
+    ) -> WriteResult:
+        """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict.
+
+        If it `may_give_up`, lasting conflicts raise `TransactionTooLargeError`, so that a merge takes over.
+        """
+        home, start_s, n_conflicts = run.dispatcher, time.monotonic(), count()
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
+            if may_give_up and is_starved(home, self.schema.id, start_s, next(n_conflicts)):
+                raise TransactionTooLargeError("other writes keep changing the rows that it reads")
             catalog = dispatcher.catalog()
             plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
             run.dispatcher = dispatcher

@@ -389,7 +389,14 @@ class InsertPlan(WritePlan):
         from crescando.query.writes.merged_insert import RepeatedKeyError, run_merged_insert
 
         # A request applies repeated keys in turn, can reject single rows, and needs no room to stage them.
-        declined = RepeatedKeyError, MemoryFullError, NotSupportedError, ReadFailedError, RowsRejectedError
+        declined = (
+            RepeatedKeyError,
+            MemoryFullError,
+            NotSupportedError,
+            ReadFailedError,
+            RowsRejectedError,
+            TypeMismatchError,
+        )
         batches = self._batches(run, values, query.copy() if query is not None and is_small else query)
         try:
             return run_merged_insert(self, run, values, batches, has_alternative=is_small)

@@ -149,7 +149,9 @@ class JoinedWrite(WritePlan):
 
     def _run_in_transaction(self, run: StatementRun, params: Any, n_rows_max: int) -> WriteResult:
         return self.in_own_transaction(
-            run, lambda plan: plan._execute(run, params, n_rows_max, has_own_transaction=True)
+            run,
+            lambda plan: plan._execute(run, params, n_rows_max, has_own_transaction=True),
+            may_give_up=n_rows_max < CHANGED_MAX,
         )
 
     def _select(self, run: StatementRun, params: Params) -> Answer:

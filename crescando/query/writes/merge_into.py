@@ -65,7 +65,7 @@ class MergePlan(WritePlan):
         def execute(plan: MergePlan) -> WriteResult:
             return plan._requests.execute(plan, run, params, n_rows_max)
 
-        return self.in_own_transaction(run, execute)
+        return self.in_own_transaction(run, execute, may_give_up=n_rows_max < CHANGED_MAX)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since the query must run again too; the executor then plans the statement anew."""

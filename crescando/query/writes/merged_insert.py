@@ -162,7 +162,7 @@ class _BoundInsert:
         self._n_rows = 0
 
     def _assignments(self) -> list[Assignment]:
-        """Omit ``key = excluded.key``, which would count as a change of the key."""
+        """Omit ``key = excluded.key``, which counts as a change of the key, unless nothing else is set."""
         assert self._write.conflict is not None
         key, kept = self._keys[0], []
         for each in self._write.conflict.assignments:
@@ -170,7 +170,7 @@ class _BoundInsert:
             is_same = field is not None and field.name == each.columns[0].name
             if not (is_same and not isinstance(key, Unique) and each.columns[0].name in key):
                 kept.append(each)
-        return kept
+        return kept or list(self._write.conflict.assignments)
 
     @property
     def effects(self) -> Effects:

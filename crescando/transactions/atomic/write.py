@@ -52,6 +52,7 @@ from crescando.errors import (
     RowsRejectedError,
     TableChangedError,
     TransactionTooLargeError,
+    TypeMismatchError,
 )
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
@@ -63,7 +64,7 @@ from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.mode import Mode
-from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S, is_starved
 from crescando.types import FULL_RING, Position
 
 if TYPE_CHECKING:
@@ -170,6 +171,7 @@ class AtomicWrite:
         is_estimated: bool = False,
     ) -> None:
         self._is_estimated = is_estimated
+        self._is_starved = False
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
@@ -423,7 +425,8 @@ class AtomicWrite:
         from crescando.transactions.locks import LastingDeadlockError
 
         dispatcher, sent = self._dispatcher, self.sent
-        end_s, reason = time.monotonic() + dispatcher.timeout_s, ""
+        start_s, reason = time.monotonic(), ""
+        end_s = start_s + dispatcher.timeout_s
         for n_failures in count():
             try:
                 if reason == CONFLICT_MESSAGE and self.commit is not None and not self.is_plain:
@@ -446,6 +449,9 @@ class AtomicWrite:
                 raise
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
+                self._is_starved = reason == CONFLICT_MESSAGE and is_starved(
+                    dispatcher, self._request.shape.table, start_s, n_failures + 1
+                )
                 if reason != CONFLICT_MESSAGE or self.commit is None:
                     yield from self._follow_schema()
             except (SchemaChanged, RefusedError) as error:
@@ -484,7 +490,8 @@ class AtomicWrite:
         if request is None and self.is_large and self._has_pending_rules:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
-            return (yield from self._by_size(is_large=request is None and self.is_large))
+            is_large = request is None and (self.is_large or self._is_starved)
+            return (yield from self._by_size(is_large=is_large))
         if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
             return (yield from self._reading_first())
         turn = None if self._estimate is None else self._estimate.turn
@@ -621,7 +628,13 @@ class AtomicWrite:
             outcome: WriteOutcome = done.result()
         except TableChangedError:
             raise SchemaChanged from None
-        except (UnmergeableError, MemoryFullError, RowsRejectedError, ReadFailedError) as error:
+        except (
+            UnmergeableError,
+            MemoryFullError,
+            RowsRejectedError,
+            ReadFailedError,
+            TypeMismatchError,
+        ) as error:
             # A transaction needs no room for staged rows, and can reject single rows.
             is_final = not has_alternative and not isinstance(error, UnmergeableError)
             if is_final or (isinstance(error, RowsRejectedError) and not self._is_partial):

@@ -43,6 +43,7 @@ from crescando.query.execute.analytic.extracts import (
 from crescando.query.execute.analytic.programs import Programs
 from crescando.query.execute.analytic.shared_extracts import SharedExtracts
 from crescando.query.execute.analytic.threads import THREADS
+from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import PlannedFor, verified
 from crescando.query.logical import walk
 from crescando.query.logical.plan import Query
@@ -211,7 +212,10 @@ class AnalyticQuery:
     ) -> T:
         """Compile and use the query; start again if a table changes in between."""
         functions: Any = SequenceFunctions(dispatcher, seconds, cancellation.check)
-        values = {**bindings(self._keys, params), FUNCTIONS_KEY: functions}
+        given: Any = params
+        if isinstance(params, ParamValues):  # It may also have the results of earlier steps.
+            given = {key: value for key, value in params.items() if key in self._keys}
+        values = {**bindings(self._keys, given), FUNCTIONS_KEY: functions}
 
         def current() -> Catalog:
             refreshing = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog")

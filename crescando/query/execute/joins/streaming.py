@@ -14,6 +14,7 @@ from crescando.engine.statement.shape import Aggregate
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinStatistics
 from crescando.query.execute.joins.transactions import inputs_of
@@ -28,11 +29,14 @@ _WHAT = "the statement"
 def stream_join(
     run: StatementRun, catalog: Catalog, template: JoinTemplate, values: ParamValues
 ) -> AnswerStream | None:
-    """Return the result of a join that has exceeded its cap, or None if it must be read whole."""
+    """Return the result of a join that is known to be large, or None if it must be read whole."""
     home, statistics = run.dispatcher.home.unordered, JoinStatistics.of(run.dispatcher)
     schemas = list(template.schemas.values())
     sizes = wait(statistics.sizes(Reader(home), schemas), run.left_s, what=_WHAT)
-    bound, parameters, finish = template.bind(values, sizes)
+    try:
+        bound, parameters, finish = template.bind(values, sizes)
+    except FALLBACK_ERRORS:
+        return None
     plan, is_partitioned = bound.plan, home.backend.is_partitioned
     if is_partitioned and bound.local_ranges(parameters):
         return None
