@@ -11,7 +11,8 @@ from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.bind.scope import Names, NameScope
 from crescando.query.bind.write_binder import ReturningTerms, RowTerms, WriteBinder, width_mismatch
 from crescando.query.logical import plan
-from crescando.query.logical.building import outputs_of
+from crescando.query.logical.building import outputs_of, selecting
+from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.merge_into import MergeInto, WhenClause
 from crescando.query.logical.writes import Assignment, Returning, Write
 from crescando.sql.tree import MERGE_ACTION, Match, Node
@@ -72,7 +73,29 @@ class MergeBinder(WriteBinder):
         if kind is Kind.INSERT:
             values = self._inserted_values(action, terms)
             return WhenClause(node.value, condition, kind, values, action.text("overriding"))
-        return WhenClause(node.value, condition, kind, self._assignments(action, terms))
+        return WhenClause(node.value, condition, kind, self._updated_values(action, terms))
+
+    def _updated_values(self, action: Node, terms: RowTerms) -> list[Assignment]:
+        """Bind a SET list. CASE can skip only a scalar subquery, so each column of a row gets its own.
+
+        A subquery that could return different rows for its columns stays whole.
+        """
+        items = (each for each in action.expressions if len(each.columns) > 1)
+        rows, found = (each.expression for each in items if each.expression.key == "subquery"), []
+        for assignment in self._assignments(action, terms):
+            row = next(rows) if len(assignment.columns) > 1 else None
+            if row is not None and is_deterministic(self.subquery(row, terms.scope)):
+                for at, column in enumerate(assignment.columns):
+                    found.append(Assignment([column], self._column_of_row(row, at, terms.scope)))
+            else:
+                found.append(assignment)
+        return found
+
+    def _column_of_row(self, node: Node, at: int, scope: NameScope) -> Expr:
+        scan, location = plan.SubqueryScan.of(self.subquery(node, scope)), self.at(node)
+        query = selecting(scan, [plan.Reference(scan.fields[at], location)], location)
+        query.outer = scan.query.outer
+        return plan.Reference(plan.Subquery("VALUE", query), location)
 
     def _inserted_values(self, action: Node, terms: RowTerms) -> list[Assignment]:
         """Bind the values of an INSERT, without its defaults."""

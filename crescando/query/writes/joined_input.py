@@ -111,7 +111,7 @@ class JoinedInput:
 
     def values(self, outputs: Sequence[Column]) -> tuple[list[Column], list[Column]]:
         """Divide the outputs that follow the old columns into the assigned values and all others."""
-        columns, assigned = iter(outputs), []
+        columns, assigned = iter(outputs), list[Column]()
         for assignment in self._assignments:
             if len(assignment.columns) > 1:
                 require_one_row(next(columns))

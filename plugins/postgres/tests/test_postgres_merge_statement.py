@@ -14,7 +14,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_merges import LAYOUTS, PATHS, outcome, placed  # noqa: F401
 
 from crescando.transactions.merging.merge import Merge
-from tests.scale import scaled
+from tests.scale import quick_cover, scaled
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -54,6 +54,7 @@ def play(seed, ours, theirs, *, in_transactions):
             compare_tables("COMMIT")
 
 
+@quick_cover
 @pytest.mark.parametrize("path", [*PATHS, "transaction"])
 def test_rows_counts_and_errors_are_equal(placed, referee, path, request):  # noqa: F811
     case = 3 * LAYOUTS.index(request.node.callspec.params["placed"]) + [*PATHS, "transaction"].index(path)

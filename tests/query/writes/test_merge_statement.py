@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 from datetime import date
 from decimal import Decimal
+from unittest.mock import patch
 
 import pytest
 
@@ -11,6 +12,7 @@ import crescando
 from crescando import dbapi
 from crescando.errors import CrescandoError
 from crescando.schema import DataType
+from crescando.transactions.merging.merge import Merge
 from tests.branches import all_large
 
 pytestmark = pytest.mark.real_thresholds
@@ -201,6 +203,23 @@ def test_equal_rows_can_take_different_clauses(store):
     drawn = [x for action, x in returned if action == "UPDATE"]
     assert 0 < len(set(drawn)) == len(drawn) < len(returned) < 200
     assert sorted(x for _, x in rows(store, "b")) == sorted(drawn) + [2] * (200 - len(returned))
+
+
+def test_many_changes_are_merged_and_few_are_not(store):
+    store.sql("CREATE TABLE t (id bigint PRIMARY KEY, n bigint)")
+    store.sql("INSERT INTO t SELECT i, 0 FROM generate_series(1, 150000) AS i")
+    statement = """MERGE INTO t USING (SELECT id + 6000 AS id FROM t WHERE id > {}) s ON t.id = s.id
+        WHEN MATCHED AND s.id IN (SELECT max(id) FROM t) THEN DELETE
+        WHEN MATCHED THEN UPDATE SET n = 1 WHEN NOT MATCHED THEN INSERT VALUES (id, 2)"""
+
+    with patch.object(Merge, "commit", autospec=True, side_effect=Merge.commit) as commit:
+        assert store.sql(statement.format(138_000)).affected == 12_000
+        assert commit.call_count == 1
+        assert store.sql(statement.format(155_990)).affected == 10
+        assert commit.call_count == 1
+
+    counts = store.sql("SELECT n, count(*) FROM t GROUP BY n ORDER BY n").rows()
+    assert counts == [(0, 144_000), (1, 5_999), (2, 6_010)]
 
 
 def test_its_words_remain_names(store):
