@@ -6,6 +6,7 @@ rows are inserted one by one, and removed by large deletes.
 """
 
 import os
+import sys
 import time
 from collections import Counter
 from functools import partial, reduce
@@ -34,6 +35,12 @@ MERGES = (
     f"""INSERT INTO t SELECT id, 0, '' FROM u
         ON CONFLICT (id) DO UPDATE SET n = (3 * t.n + ?) % {MODULUS}, trail = t.trail || ?""",
 )
+
+
+@pytest.fixture(autouse=True)
+def without_duckdb(monkeypatch):
+    """A join that storage fails would otherwise run in a thread outside the simulator."""
+    monkeypatch.setitem(sys.modules, "duckdb", None)
 
 
 class BranchRun(SessionRun):
