@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.query.writes.joined import JoinedWrite
+from crescando.query.writes.listed_rows import ListedRows
 from tests.scale import quick_cases, quick_cover, scaled
 
 KEYS = {"simple": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (g, id)", "keyless": ""}
@@ -166,14 +166,14 @@ def test_in_a_transaction_and_after_a_schema_change(store):
 
 @pytest.mark.real_thresholds
 def test_a_change_between_the_query_and_the_write_is_not_lost(store, monkeypatch):
-    request, changes = JoinedWrite._request, ["UPDATE t SET n = 100", "UPDATE u SET m = 7"]
+    request, changes = ListedRows.restrict, ["UPDATE t SET n = 100", "UPDATE u SET m = 7"]
 
     def interfering(*args):
         if changes:
             store.sql(changes.pop())
         return request(*args)
 
-    monkeypatch.setattr(JoinedWrite, "_request", interfering)
+    monkeypatch.setattr(ListedRows, "restrict", interfering)
 
     assert store.sql("UPDATE t SET n = n + m FROM u WHERE w = 'x' AND id = 1 RETURNING n").rows() == [(107,)]
 

@@ -32,7 +32,11 @@ class MergeScenario(Scenario):
             FROM generate_series(1, 50) AS i"""
 
     def statement(self):
-        return self._random.choice([self._on_items, self._on_items, self._on_bag])()
+        while True:
+            statement = self._random.choice([self._on_items, self._on_items, self._on_bag])()
+            # PostgreSQL 18 mixes up the results if two clauses each assign a row from a subquery.
+            if statement.count(") = (SELECT") < 2:
+                return statement
 
     def _clauses(self, matched, new, unmatched):
         """Return WHEN clauses. Each argument is a pair of the conditions and actions for a kind of row."""

@@ -92,6 +92,14 @@ def test_only_the_chosen_action_is_evaluated(session):
     assert rows(session) == [(1, 10, "a"), (2, -100, "b"), (3, 5, "one")]
 
 
+def test_each_clause_has_its_own_row_subquery(session):
+    session.sql(f"""{INTO}
+        WHEN MATCHED THEN UPDATE SET (n, w) = (SELECT count(*), 'below' FROM s x WHERE x.id < t.id)
+        WHEN NOT MATCHED BY SOURCE THEN UPDATE SET (w, n) = (SELECT 'over', sum(m) FROM s WHERE id > t.id)""")
+
+    assert rows(session) == [(1, 12, "over"), (2, 0, "below"), (3, 1, "below")]
+
+
 def test_a_failure_changes_nothing(session):
     twice = "MERGE INTO t USING s ON t.id = 1 AND s.id < 4"
     insert = "WHEN NOT MATCHED THEN INSERT VALUES (id, 1, 'x')"
