@@ -93,7 +93,7 @@ def recode(segment, column_id, mapping):
         rows = column.take_pending(1_000)
         column.store(rows, mapping[segment.data[column_id][rows]], None if bits is None else bits[rows])
     column.install()
-    column.close()
+    column.stale.close()
 
 
 def test_single_strings_in_a_large_dictionary(kernel_set):
