@@ -10,7 +10,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
 from crescando.expressions.expression import Placeholder
 from crescando.query.bind.binder import QueryBinder, bind
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk
 from crescando.query.logical.merge_into import MergeInto

@@ -19,7 +19,7 @@ from crescando.expressions.expression import Call, Expr, InList, Literal, Placeh
 from crescando.expressions.interval import parts_of
 from crescando.query.bind.binder import QueryBinder, WriteSources
 from crescando.query.bind.scope import NameScope, find_field
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.logical import plan
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.typer import TypedColumn, Typing

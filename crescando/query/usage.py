@@ -17,7 +17,7 @@ from crescando.errors import StatementError
 from crescando.expressions.expression import Literal
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
 from crescando.query.logical.merge_into import MergeInto

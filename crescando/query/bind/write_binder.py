@@ -42,15 +42,6 @@ from crescando.sql.tree import QUERIES, Node, Parsed
 _FUNCTIONS_OF_ROWS = frozenset({*SIGNATURES, "generate_series", "unnest"})
 
 
-def bind_write(parsed: Parsed, catalog: Catalog, *, expands_views: bool = True) -> Write:
-    """Return the plan of a write, or raise `StatementError`; see `QueryBinder`."""
-    if parsed.tree.key == "merge":
-        from crescando.query.bind.merge_binder import MergeBinder
-
-        return MergeBinder(parsed, catalog, expands_views=expands_views).statement()
-    return WriteBinder(parsed, catalog, expands_views=expands_views).statement()
-
-
 def width_mismatch(what: str, n_values: int, schema: TableSchema, targets: Sequence[ColumnDef]) -> str:
     """Return the message for a row that does not fit its INSERT."""
     return (

@@ -21,7 +21,7 @@ from crescando.client.futures.procedures import finish_regardless
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
 from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.ddl.placement import with_placement

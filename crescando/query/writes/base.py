@@ -30,7 +30,7 @@ from crescando.expressions.expression import (
 from crescando.expressions.values.coercion import coerced
 from crescando.expressions.values.columns import null_column
 from crescando.protocol.requests import Request
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.execute.plans import (
     ParamValues,
     PlanContext,

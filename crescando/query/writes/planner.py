@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.query.bind.write_binder import bind_write
+from crescando.query.bind.write_statements import bind_write
 from crescando.query.execute.plans import PlanContext
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.writes import Change as ChangeOperator
