@@ -113,7 +113,7 @@ class _Staging:
         return result
 
     def _insert(self, index: int, rows: ChangedRows) -> Columns:
-        """Give the rows of a clause their defaults, identity values and generated columns, and stage them."""
+        """Fill in the defaults, identity values and generated columns of a clause's rows, and stage them."""
         parts, change = self._parts, self._attempt.change
         insert = parts.inserts[index]
         batch = insert.typed_rows(parts.inserted(self._run, index, rows, self._values))

@@ -111,7 +111,7 @@ class _Proposed:
         """The conflict keys that may have a value twice."""
 
     def stage(self, batches: Iterable[TypedRows], names: Sequence[str]) -> None:
-        """Give some rows their identity values, and store them."""
+        """Assign identity values to some rows, and store them."""
         change, table = self._change, self._table
         load, pending = LoadPlan(table, "insert", "fail", names), iter(batches)
         guard = change.guard(self._area)

@@ -116,7 +116,7 @@ def _may_conflict(table: ScanTable, staged: StagedRows) -> bool:
 
 
 def _attach(table: ScanTable, staged: StagedRows) -> None:
-    """Give the staged rows the table's columns, and move them there."""
+    """Add the table's columns to the staged rows, and move them there."""
     for segment in staged.all_segments():
         if segment.n_rows > segment.n_dead:
             for column_id in (STAGED_ATTEMPT, STAGED_ROW):
