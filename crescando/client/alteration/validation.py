@@ -13,13 +13,13 @@ from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
-from numpy.typing import NDArray
 
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.pin import Pinned, bind_read
 from crescando.client.execution.merge import merged_groups
 from crescando.client.integrity.checks import BoundCheck, row_condition
+from crescando.client.integrity.key_changes import Hashes
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
 from crescando.engine.expressions.row_hash import hash_rows
@@ -33,8 +33,6 @@ HASHES_MAX = 1 << 25
 """The hashes kept in one pass: 256 MiB."""
 
 DUPLICATED = "occurs in more than one row"
-
-Hashes = NDArray[np.uint64]
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.integrity.key_changes import Columns
 from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.writes.merged import ReturnedRows
 from crescando.query.writes.terms import ReturnedTerms
-from crescando.transactions.merging.keys import Columns
 
 
 class MergeReturning:

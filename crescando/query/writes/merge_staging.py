@@ -12,6 +12,7 @@ from crescando.client.bulk.validation import LoadPlan
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.integrity.key_changes import Columns, HashBag
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadFailedError
 from crescando.expressions.expression import Literal
@@ -29,7 +30,6 @@ from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions.merging import merge as merging
 from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.keys import Columns, HashBag
 from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
 
 

@@ -12,6 +12,7 @@ from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.integrity.key_changes import Columns
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
@@ -38,7 +39,6 @@ from crescando.transactions.atomic.fences import fenced_rows
 from crescando.transactions.merging import merge as merging
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
-from crescando.transactions.merging.keys import Columns
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.requests import assigned_values
 from crescando.types import Position

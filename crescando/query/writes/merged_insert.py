@@ -20,6 +20,7 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.checks import BoundCheck
+from crescando.client.integrity.key_changes import KeyChanges, columns_of, positions_in, without_nulls
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.shape import Column, Kind
@@ -35,9 +36,8 @@ from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.merged import MergedChange, ReturnedRows, large_change, query_pages
 from crescando.query.writes.terms import ReturnedTerms
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.merging.effects import Effects, columns_of
+from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.merging.keys import KeyChanges, positions_in, without_nulls
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
 

@@ -8,10 +8,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
-from crescando.client.alteration.validation import Hashes
 from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.defaults import default_column, default_expression
+from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.engine.statement.shape import Column
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import null_column
@@ -21,7 +21,6 @@ from crescando.transactions import enforcement
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import WRITING_ACTIONS, Link
 from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.merging.keys import HashBag, hashes_of, positions_in
 
 
 def run_actions(

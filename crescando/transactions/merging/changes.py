@@ -7,12 +7,12 @@ from collections.abc import Collection
 import numpy as np
 
 from crescando.catalog.constraints import Key
-from crescando.client.alteration.validation import Hashes
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.claims import furthest_in, furthest_keys
 from crescando.client.execution.generated import formulas_of, generated_columns, nulls
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.integrity.checks import BoundCheck
+from crescando.client.integrity.key_changes import Columns, HashBag, Hashes, KeyChanges, columns_of, hashes_of
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import ranges_of_table
@@ -22,8 +22,7 @@ from crescando.engine.write_results import Rejection
 from crescando.errors import RowsRejectedError
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.merging.effects import Footprint, columns_of
-from crescando.transactions.merging.keys import Columns, HashBag, KeyChanges, hashes_of
+from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.staging import StagingArea, StagingTable
 
 

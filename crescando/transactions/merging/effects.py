@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique, columns_in
 from crescando.client.integrity.checks import row_condition
+from crescando.client.integrity.key_changes import columns_of
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.merging.errors import UnmergeableError
 
@@ -43,11 +44,6 @@ class Link(NamedTuple):
 
     table: str
     key: ForeignKey
-
-
-def columns_of(key: Key) -> tuple[str, ...]:
-    """Return the columns on which a key depends."""
-    return key.columns if isinstance(key, Unique) else key
 
 
 class Footprint:

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.validation import Hashes
 from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.pin import Pinned
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
@@ -27,6 +26,7 @@ from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
+from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import rows_rejected
@@ -50,7 +50,6 @@ from crescando.transactions.merging.cascades import run_actions
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Effects, Footprint, Link
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
-from crescando.transactions.merging.keys import counts_after, positions_in
 from crescando.transactions.merging.staging import StagingArea
 from crescando.transactions.table_locks import LockMode, TableLocks
 from crescando.transactions.versions import is_equivalent

@@ -13,6 +13,7 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.generated import nulls
+from crescando.client.integrity.key_changes import Columns
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.values import merge_errors, to_column
 from crescando.engine.statement.functions import Cause
@@ -27,7 +28,6 @@ from crescando.transactions.atomic.fences import fenced_rows
 from crescando.transactions.merging.changes import rejection
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.merging.keys import Columns
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.types import FULL_RING, Position
 

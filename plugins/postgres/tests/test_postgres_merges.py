@@ -12,7 +12,7 @@ from postgres_merges import TABLES, Scenario
 from test_postgres_dialect import _connect, referee  # noqa: F401
 
 import crescando
-from crescando.transactions.merging import keys
+from crescando.client.integrity import key_changes
 from crescando.transactions.merging.merge import Merge
 from tests.branches import all_large
 from tests.placements import PLACEMENTS, has_default_placement
@@ -79,7 +79,7 @@ def test_rows_counts_and_errors_are_equal(placed, referee, path, request):  # no
 
 @pytest.mark.parametrize("placed", ["one"], indirect=True)
 def test_a_merge_that_forgets_removed_values_is_found(placed, referee, monkeypatch):  # noqa: F811
-    note = keys.KeyChanges.note
-    monkeypatch.setattr(keys.KeyChanges, "note", lambda self, _, new: new and note(self, None, new))
+    note = key_changes.KeyChanges.note
+    monkeypatch.setattr(key_changes.KeyChanges, "note", lambda self, _, new: new and note(self, None, new))
     with all_large(), pytest.raises(AssertionError):
         list(map(play, range(10), repeat(placed), repeat(referee)))

@@ -1,7 +1,7 @@
-"""Verify unique and foreign keys on the state that a merge would leave.
+"""Verify unique and foreign keys on the state that a merge or a bulk load would leave.
 
 As in the validation of a new constraint, values are compared as seeded 64-bit hashes. The client keeps those
-that the statement adds and removes, and storage computes those of the fenced rows, page by page.
+that the write adds and removes, and storage computes those of the stored rows, page by page.
 """
 
 from __future__ import annotations
@@ -13,19 +13,24 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.catalog.constraints import Key, Unique
-from crescando.client.alteration.validation import Hashes
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.merging.effects import columns_of
 
 Columns = Mapping[str, Column]
 
+Hashes = NDArray[np.uint64]
+
 _COUNTED = 1 << 20
 """The hashes that are searched at a time."""
+
+
+def columns_of(key: Key) -> tuple[str, ...]:
+    """Return the columns on which a key depends."""
+    return key.columns if isinstance(key, Unique) else key
 
 
 def hashes_of(columns: Iterable[Column], seed: int) -> Hashes:
