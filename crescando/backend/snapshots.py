@@ -19,7 +19,7 @@ from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import HoldingRequest, PinFault, PinHeld, PinId, PinReplicas, ReleasePin
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
-from crescando.types import ProcessId
+from crescando.types import LoadId, ProcessId
 
 RETRY_S = 0.05
 """Pause before asking again for the holders of ranges that none has confirmed."""
@@ -51,6 +51,12 @@ class SnapshotRequests(OutOfBandRequests):
         self.hand_over(partial(self._begin, lease_s))
         return waiter
 
+    def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
+        """Pin one table, or the rows that a load has staged for it, for a single caller."""
+        done: Future[PinReplicas | None] = Future()
+        self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done)
+        return done
+
     def release_snapshot(self, pin: PinReplicas) -> None:
         """Drop one reference to a pin. It takes no lock, so a finalizer may call it."""
         with suppress(ClosedError):
@@ -63,11 +69,14 @@ class SnapshotRequests(OutOfBandRequests):
             waiters, self._waiters, self._is_pinning = list(self._waiters), (), True
         done: Future[PinReplicas | None] = Future()
         done.add_done_callback(partial(self._finish, waiters, lease_s))
+        self._order_pin(Pin((), lease_s, is_transactional=True), done)
+
+    def _order_pin(self, message: Pin, done: Future[PinReplicas | None]) -> None:
         attempts: list[_Confirmation] = []
 
         def on_numbered(number: int) -> None:
-            pin = PinReplicas(PinId(self.core.me, number), lease_s, is_transactional=True)
-            attempts.append(_Confirmation(self, pin, done))
+            pin = PinReplicas(PinId(self.core.me, number), message.lease_s, is_transactional=True)
+            attempts.append(_Confirmation(self, pin, done, is_paged=bool(message.tables)))
 
         def on_stable(reply: Completion) -> None:
             if reply.error is None:
@@ -75,12 +84,8 @@ class SnapshotRequests(OutOfBandRequests):
             elif not done.done():
                 done.set_exception(reply.error)
 
-        def start() -> None:
-            message = Pin((), lease_s, is_transactional=True)
-            self._configure(message, on_stable, on_numbered)
-
         try:
-            self._schedule(start, done)
+            self._schedule(partial(self._configure, message, on_stable, on_numbered), done)
         except ClosedError as error:
             if not done.done():
                 done.set_exception(error)
@@ -113,10 +118,13 @@ class _Confirmation:
 
     Later replies add further replicas. A pin does not become stable while a process hangs, so if the client
     has a suspect, it asks the others before then: a process that holds the pin proves that it is in the log.
+    A pin that `is_paged` needs no holder that accepts ordinary reads.
     """
 
-    def __init__(self, backend: SnapshotRequests, pin: PinReplicas, done: Future[PinReplicas | None]) -> None:
-        self._backend, self._pin, self._done = backend, pin, done
+    def __init__(
+        self, backend: SnapshotRequests, pin: PinReplicas, done: Future[PinReplicas | None], *, is_paged: bool
+    ) -> None:
+        self._backend, self._pin, self._done, self._is_paged = backend, pin, done, is_paged
         self._agenda = backend._loop.scheduler
         self._pin.renewed_s = self._agenda.now_s()
         self._deadline_s = inf
@@ -158,7 +166,7 @@ class _Confirmation:
     def _on_reply(self, process: ProcessId, reply: Completion) -> None:
         pin, answer = self._pin, reply.error or reply.outcome.answer
         pin.unconfirmed.discard(process)
-        if isinstance(answer, PinHeld) and answer.holding.is_readable:
+        if isinstance(answer, PinHeld) and (answer.holding.is_readable or self._is_paged):
             pin.add(process, answer.holding)
         elif isinstance(answer, PinHeld) or (isinstance(answer, PinFault) and answer.is_unsupported):
             self._abandon(None)

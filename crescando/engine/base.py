@@ -596,6 +596,10 @@ class Engine(BasicEngine, Migration, Pins, BulkLoad, Protocol):
         """Return the plan of an operation without executing it. Errors go in `Explained.fault`."""
         ...
 
+    def pin_staged(self, load: str, table: TableSchema, columns: Sequence[int], owned: Scope) -> PinnedTables:
+        """Pin the rows that a load of some columns has staged in all owned ranges; see `staged_pins`."""
+        ...
+
 
 @runtime_checkable
 class ReclaimingEngine(Protocol):

@@ -28,14 +28,17 @@ from crescando.engine.base import (
     Results,
 )
 from crescando.engine.changes import Captured, ChangeCapture
-from crescando.engine.parallel import Workers
+from crescando.engine.parallel import SERIAL, Workers
+from crescando.engine.staged_copies import StagedCopies, staged_in
+from crescando.engine.staged_pins import pin_copy, staged_schema
 from crescando.engine.statement.load_steps import Commit, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import CopyShape, JoinShape, MergeShape, Operation, Shape
 from crescando.engine.validate import SCAN_ENGINE_ONLY
 from crescando.errors import PluginError, StatementError
-from crescando.registry import Plugin
+from crescando.registry import Plugin, select
+from crescando.schema import TableSchema
 from crescando.types import ProcessId, Scope
 
 _CAPABILITIES: dict[str, type] = {
@@ -45,7 +48,7 @@ _CAPABILITIES: dict[str, type] = {
     "change capture": ChangeCapture,
 }
 
-_RETURN_HANDLES = frozenset({"image", "pin", "read"})
+_RETURN_HANDLES = frozenset({"image", "pin", "pin_staged", "read"})
 """Methods that return a plug-in's object, which must be wrapped too."""
 
 
@@ -138,6 +141,11 @@ class _EngineAdapter(_PluginProxy):
     def __init__(self, inner: Any, plugin: Plugin) -> None:
         super().__init__(inner, plugin)
         self._capabilities = capabilities(inner)
+        self._copies: StagedCopies | None = None
+        if "bulk load" in self._capabilities and not (
+            self._optional("pin_staged") or "migration" in self._capabilities
+        ):
+            self._copies = StagedCopies()
         self.removals_refusal = ""
         if not getattr(inner, "supports_global_keys", False):
             self.removals_refusal = (
@@ -162,6 +170,8 @@ class _EngineAdapter(_PluginProxy):
             raise PluginError(self.removals_refusal)
         if any(isinstance(x, Operation) and type(x.shape) in (CopyShape, MergeShape) for x in entries):
             raise PluginError(SCAN_ENGINE_ONLY)  # The engine would take it for an update, and lose the rows.
+        if self._copies is not None:
+            self._copies.note(entries)
         if "bulk load" in self._capabilities:
             return list(self._call("execute", entries, cancelled))
         results: list[Results] = []
@@ -191,6 +201,15 @@ class _EngineAdapter(_PluginProxy):
     def pin(self, tables: Sequence[int]) -> Any:
         self.require("pins", "a pinned snapshot")
         return self._call("pin", tables)
+
+    def pin_staged(self, load: str, table: TableSchema, columns: Sequence[int], owned: Scope) -> Any:
+        self.require("bulk load", "an atomic load")
+        if pin_staged := self._optional("pin_staged"):
+            return pin_staged(load, table, columns, owned)
+        chunks = (
+            staged_in(self.image(owned), load) if self._copies is None else self._copies.chunks(load, table)
+        )
+        return pin_copy(select("engine", "scan").call(SERIAL), chunks, staged_schema(table, columns), owned)
 
     def capture(self, tables: Collection[int]) -> None:
         self.require("change capture", "a change feed")

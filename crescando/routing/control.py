@@ -438,11 +438,14 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
         The snapshot's lifetime, which each process counts from delivery.
     is_transactional : bool
         Whether it serves transactions. Such a pin is not measured for parts, and yields memory to others.
+    load : LoadId or None
+        An open load into the only table, whose staged rows are pinned instead; see `engine.staged_pins`.
     """
 
     tables: tuple[int, ...]
     lease_s: float
     is_transactional: bool = False
+    load: LoadId | None = None
 
 
 class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):

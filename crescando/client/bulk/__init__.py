@@ -1,4 +1,4 @@
 """The client side of atomic bulk loads (`load.Load`) and pinned snapshots (`pin.Pinned`).
 
-Reading order: tickets, load, chunks, defaults, validation, rows, pin, snapshot, queries.
+Reading order: tickets, load_plan, load, chunks, defaults, staged_rows, validation, pin, snapshot, queries.
 """

@@ -9,15 +9,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.bulk.row_notes import encode_notes
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import place_rows
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.partition import carries_positions
@@ -48,17 +50,25 @@ class LoadChunk:
     n_rows: int
     ranges: Scope
     payload: bytes
+    notes: bytes = b""
 
 
 class ChunkBuffer:
-    """The buffered rows of one part. Every chunk has exactly `columns`, which are in table order."""
+    """The buffered rows of one part. They have exactly `columns`, which are in table order.
 
-    def __init__(self, schema: TableSchema, columns: tuple[str, ...], write: str) -> None:
-        self.schema = schema
+    If a chunk has the further columns of `stored`, those are padded. Its rows are then only for the driver.
+    """
+
+    def __init__(
+        self, schema: TableSchema, columns: tuple[str, ...], write: str, stored: tuple[str, ...] = ()
+    ) -> None:
+        self.schema, self._stored = schema, stored or columns
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
         self._only_seeks = write in ("update", "delete")
-        self._is_keyless = not (schema.partition_key or schema.is_reference)
+        # A partitioner plug-in could reject the padding.
+        is_unplaced = self._stored != columns and isinstance(schema.partition, CustomPartition)
+        self._is_keyless = is_unplaced or not (schema.partition_key or schema.is_reference)
         self.rejected_keys: dict[Scalar, str] = {}
         """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
@@ -74,10 +84,16 @@ class ChunkBuffer:
         named = {each.name: values for each, values in zip(typed.definitions, typed.columns, strict=True)}
         return self.append(self.arrange(named, typed.n_rows), boundaries)
 
-    def append(self, columns: tuple[Column, ...], boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
-        """Like `add`, for the result of `arrange`."""
-        self.report(columns)
-        self._buffered.append(columns)
+    def append(
+        self, columns: tuple[Column, ...], boundaries: tuple[int, ...], notes: tuple[Column, ...] = ()
+    ) -> Iterator[LoadChunk]:
+        """Like `add`, for the result of `arrange` and the rows' `row_notes`."""
+        if self.on_rows is not None:
+            self.on_rows(columns)
+        if len(self._stored) > len(columns):
+            named = {x.name: values for x, values in zip(self._definitions, columns, strict=True)}
+            columns = padded(self.schema, named, self._stored)
+        self._buffered.append((*columns, *notes))
         self._n_rows += len(columns[0])
         self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
         # The range of the reference tables is a single position.
@@ -89,27 +105,23 @@ class ChunkBuffer:
             return iter(())
         return self.flush(boundaries)
 
-    def report(self, columns: tuple[Column, ...]) -> None:
-        """Pass rows to `on_rows`."""
-        if self.on_rows is not None:
-            self.on_rows(columns)
-
     def flush(self, boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Empty the buffer and yield its rows as chunks. Nothing happens until the first is requested."""
         buffered, n_rows, n_bytes = self._buffered, self._n_rows, self._n_bytes
         self.clear()
         if not n_rows:
             return
-        columns = tuple(Column.join(parts) for parts in zip(*buffered, strict=True))
+        joined = tuple(Column.join(parts) for parts in zip(*buffered, strict=True))
+        columns, notes = joined[: len(self._stored)], joined[len(self._stored) :]
         positions = self._positions(columns)
         # Values usually shrink to less than half. The margin avoids encoding a chunk only to split it.
         n_bytes -= sum(column.values.nbytes for column in columns) // 2
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
         for part in _split_rows(positions, np.array(sorted(boundaries), np.uint64), size):
-            yield from self._chunks_of(columns, positions, part)
+            yield from self._chunks_of(columns, notes, positions, part)
 
     def _positions(self, columns: tuple[Column, ...]) -> NDArray[np.uint64]:
-        schema, names = self.schema, [each.name for each in self._definitions]
+        schema, names = self.schema, list(self._stored)
         if self._is_keyless:
             return _evenly_spaced(len(columns[0]))
         if self._only_seeks and isinstance(schema.partition, CustomPartition) and schema.primary_key:
@@ -122,7 +134,11 @@ class ChunkBuffer:
         self._buffered, self._n_rows, self._n_bytes = [], 0, 0
 
     def _chunks_of(
-        self, columns: tuple[Column, ...], positions: NDArray[np.uint64], rows: NDArray[np.int64]
+        self,
+        columns: tuple[Column, ...],
+        notes: tuple[Column, ...],
+        positions: NDArray[np.uint64],
+        rows: NDArray[np.int64],
     ) -> Iterator[LoadChunk]:
         start, stop = int(rows[0]), int(rows[-1]) + 1
         is_slice = stop - start == len(rows)
@@ -139,7 +155,7 @@ class ChunkBuffer:
             encoded.append(self._encoded_positions(own_positions))
         payload = EncodedRows(len(rows), encoded).to_bytes()
         if len(payload) <= CHUNK_BYTES_MAX:
-            yield LoadChunk(len(rows), _scope_of(own_positions), payload)
+            yield LoadChunk(len(rows), _scope_of(own_positions), payload, encode_notes(notes, rows))
         elif len(rows) == 1:
             raise StatementError(
                 f"a row takes {len(payload):,} bytes, above the limit of {CHUNK_BYTES_MAX:,}; "
@@ -148,7 +164,7 @@ class ChunkBuffer:
             )
         else:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
-                yield from self._chunks_of(columns, positions, half)
+                yield from self._chunks_of(columns, notes, positions, half)
 
     def _encoded_positions(self, positions: NDArray[np.uint64]) -> EncodedValues:
         words = positions.view(np.int64)
@@ -177,6 +193,17 @@ class ChunkBuffer:
                 column = null_column(definition, n_rows)
             completed.append(column)
         return tuple(completed)
+
+
+def padded(table: TableSchema, given: Mapping[str, Column], names: Sequence[str]) -> tuple[Column, ...]:
+    """Return the columns `names`. Those that are not given have unused values, which storage accepts."""
+    n_rows = len(next(iter(given.values())))
+
+    def padding(kind: DataType) -> Column:
+        strings = [kind.descriptor.stored()] if kind.is_textual else []
+        return Column(kind, np.zeros(n_rows, PHYSICAL[kind]), None, strings)
+
+    return tuple(given[name] if name in given else padding(table.column(name).type) for name in names)
 
 
 def _evenly_spaced(n_rows: int) -> NDArray[np.uint64]:

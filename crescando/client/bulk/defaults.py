@@ -6,8 +6,9 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from crescando.client.bulk.rows import Rows, stored_rows
-from crescando.client.bulk.validation import EXISTED, WAS_NULL, LoadPlan
+from crescando.client.bulk.load_plan import EXISTED, WAS_NULL, LoadPlan
+from crescando.client.bulk.rows import Rows
+from crescando.client.bulk.stored_rows import stored_rows
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.claims import furthest_in, furthest_keys
 from crescando.client.execution.defaults import (

@@ -2,8 +2,8 @@
 
 Storage matches keys only within a ring position. While it holds the table's lock, the driver therefore
 determines where each key ends up, and stages a *removal* for every other position that has the key; see
-`REMOVALS`. If the load omits values that a row needs in order to be found or moved, the workers pass their
-rows to the driver, which completes and stages them.
+`REMOVALS`. If the load omits values that a row needs in order to be found or moved, the driver completes
+the workers' rows and stages them again.
 """
 
 from __future__ import annotations
@@ -13,30 +13,31 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from crescando.client.bulk.rows import Rows, stored_rows
-from crescando.client.bulk.validation import LoadPlan, with_nulls
+from crescando.client.bulk.load_plan import LoadPlan, with_nulls
+from crescando.client.bulk.rows import Rows
+from crescando.client.bulk.staged_rows import Share
+from crescando.client.bulk.stored_rows import Residue, stored_rows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
-from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import LoadCount
 from crescando.engine.statement.partition import U64
-from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, GlobalKeyLoadConflictError
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """What the driver stages, with the columns `LoadPlan.stored`, and what the commit then reports.
+    """What the driver stages for a share of the rows, and what the commit then reports for it.
 
-    The `counts` lack the rows that an overwrite deletes. `removals` is None if storage only has to add the
-    rows, which needs no engine that supports global keys.
+    `rows` have the columns `LoadPlan.stored`, and `removals` the key and the partition key. The latter is
+    None if storage only has to add the rows, which needs no engine that supports global keys. The `counts`
+    lack the rows that an overwrite deletes.
     """
 
     rows: Rows
@@ -44,22 +45,40 @@ class Resolution:
     counts: tuple[Count, ...]
 
 
-def require_new_keys(dispatcher: Dispatcher, plan: LoadPlan, table: TableSchema, loaded: Rows) -> Steps[None]:
-    """Raise `LoadConflictError` if a key is stored already, or is loaded twice."""
-    keys = loaded.only(plan.table.global_key)
-    first, groups = keys.groups()
-    stored = yield from _stored(dispatcher, plan, table, plan.table.global_key, keys.take(first))
-    is_first = first[groups] == np.arange(len(keys))
-    conflicts = keys.keep(is_first & (keys.find_in(stored) >= 0)), keys.keep(~is_first)
-    if n_conflicts := sum(map(len, conflicts)):
-        smallest = {_smallest(each, Cause.DUPLICATE_KEY) for each in conflicts if len(each)}
-        reported = tuple(key_of(table, each) for each in sorted(smallest, key=rank_of))
-        raise GlobalKeyLoadConflictError(table.name, n_conflicts, reported, table.key_name, table.global_key)
+class KeyConflicts:
+    """The keys of an insert that are stored already, or are loaded twice."""
+
+    def __init__(self, dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema) -> None:
+        self._dispatcher, self._plan, self._table = dispatcher, plan, locked
+        self._n_conflicts = 0
+        self._smallest: tuple[list[Rejection], list[Rejection]] = [], []
+        """Of each share, the smallest key of either kind."""
+
+    def add(self, share: Share) -> Steps[None]:
+        """Find those of some loaded rows."""
+        plan, key = self._plan, self._plan.table.global_key
+        keys = share.rows.only(key)
+        first, groups = keys.groups()
+        stored = yield from _stored(self._dispatcher, plan, self._table, key, keys.take(first), share.residue)
+        is_first = first[groups] == np.arange(len(keys))
+        conflicts = keys.keep(is_first & (keys.find_in(stored) >= 0)), keys.keep(~is_first)
+        for smallest, found in zip(self._smallest, conflicts, strict=True):
+            self._n_conflicts += len(found)
+            smallest += [_smallest(found, Cause.DUPLICATE_KEY)] if len(found) else []
+
+    def require_none(self) -> None:
+        """Raise `LoadConflictError` if there are any."""
+        if self._n_conflicts:
+            table, smallest = self._table, {min(each, key=rank_of) for each in self._smallest if each}
+            keys = tuple(key_of(table, each) for each in sorted(smallest, key=rank_of))
+            raise GlobalKeyLoadConflictError(
+                table.name, self._n_conflicts, keys, table.key_name, table.global_key
+            )
 
 
-def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, loaded: Rows) -> Steps[Resolution]:
-    """Compare the `loaded` rows, in load order, with the `locked` version of their table."""
-    table = plan.table
+def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, share: Share) -> Steps[Resolution]:
+    """Compare some loaded rows with the `locked` version of their table."""
+    table, loaded = plan.table, share.rows
     key, placed = table.global_key, (*table.global_key, table.partition_key)
     chosen, groups = loaded.only(key).groups()
     if plan.rule != "keep":
@@ -68,7 +87,8 @@ def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, loaded:
     preserved = [] if plan.is_whole_rows else [name for name in plan.stored if name not in plan.staged]
     old = Rows.empty(table, placed)
     if plan.write != "overwrite":
-        old = yield from _stored(dispatcher, plan, locked, (*placed, *preserved), latest.only(key))
+        fetched = (*placed, *preserved)
+        old = yield from _stored(dispatcher, plan, locked, fetched, latest.only(key), share.residue)
     found = latest.only(key).find_in(old.only(key))
     exists = found >= 0
     old = old.take(found[exists])
@@ -90,20 +110,24 @@ def resolve(dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema, loaded:
         rows = Rows.empty(table, plan.stored)
         is_stray = ~(exists | is_added)[groups] | (_positions(table, loaded) != positions[groups])
         removals = Rows.join([removals, loaded.keep(is_stray)])
-    padding = {name: _padding(table.column(name), len(removals)) for name in plan.stored}
     counts = _counts(plan, loaded.only(key), groups, exists)
     if plan.is_whole_rows and len(added) == len(loaded):
         return Resolution(rows, None, counts)
-    return Resolution(rows, Rows({**padding, **removals.columns}), counts)
+    return Resolution(rows, removals, counts)
 
 
 def _stored(
-    dispatcher: Dispatcher, plan: LoadPlan, table: TableSchema, names: Sequence[str], keys: Rows
+    dispatcher: Dispatcher,
+    plan: LoadPlan,
+    table: TableSchema,
+    names: Sequence[str],
+    keys: Rows,
+    residue: Residue,
 ) -> Steps[Rows]:
     """Read the rows with some keys. The columns keep the `names` that they had when the load began."""
     by_id = {each.id: each.name for each in table.columns}
     current = {name: by_id[plan.table.column(name).id] for name in names}
-    rows = yield from stored_rows(dispatcher, table, list(current.values()), keys)
+    rows = yield from stored_rows(dispatcher, table, list(current.values()), keys, residue)
     return Rows({name: rows.columns[now] for name, now in current.items()})
 
 
@@ -115,12 +139,6 @@ def _positions(table: TableSchema, rows: Rows) -> U64:
     if not len(rows):
         return np.zeros(0, np.uint64)
     return place_rows(table, [table.partition_key], [rows.columns[table.partition_key]])
-
-
-def _padding(column: ColumnDef, n_rows: int) -> Column:
-    """Return values that storage accepts for a column that removals do not use."""
-    strings = [column.type.descriptor.stored()] if column.type.is_textual else []
-    return Column(column.type, np.zeros(n_rows, PHYSICAL[column.type]), None, strings)
 
 
 def _require_movable(dispatcher: Dispatcher, plan: LoadPlan, table: TableSchema, keys: Rows) -> Steps[None]:

@@ -22,17 +22,20 @@ from types import TracebackType
 from typing import Literal, Self, get_args
 
 import msgspec
+import numpy as np
 
 from crescando._arguments import former_arguments
 from crescando._threads import Future
 from crescando.catalog.jobs import Fingerprint
 from crescando.catalog.load_rules import LOAD_LOCKED
-from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
+from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk, padded
+from crescando.client.bulk.completion import Completion
 from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
-from crescando.client.bulk.global_keys import require_new_keys, resolve
+from crescando.client.bulk.load_plan import NUMBER, LoadPlan, RowChecks
+from crescando.client.bulk.paging import InterruptedReadError, pin_for_pages
+from crescando.client.bulk.part_reader import GIVE_UP_S
 from crescando.client.bulk.pin import TABLE_DROPPED
-from crescando.client.bulk.repeated_keys import merged_rows
 from crescando.client.bulk.repeats import (
     NO_ROWS,
     MayDiffer,
@@ -43,8 +46,9 @@ from crescando.client.bulk.repeats import (
     total,
 )
 from crescando.client.bulk.rows import Rows
+from crescando.client.bulk.staged_rows import StagedShares
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.bulk.validation import Evidence, LoadPlan, Validation, check_size
+from crescando.client.bulk.validation import Validation
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.claims import furthest_keys, may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
@@ -72,6 +76,7 @@ from crescando.errors import (
     InvariantError,
     LoadConflictError,
     LoadGoneError,
+    LoadLostError,
     MemoryFullError,
     OperationError,
     RefusedError,
@@ -87,7 +92,7 @@ from crescando.protocol.requests import (
     WriteOutcome,
     load_digest,
 )
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
@@ -225,7 +230,7 @@ class Load:
             )
         given = tuple(receipts)
         winners, staged_at = self._winners(given)
-        evidence = self._evidence(given)
+        ordered = self._checked_receipts(given)
         self._dispatcher.check_entry()
         self._fingerprint = final_fingerprint(self.ticket, given)
         counters = LoadCounters(
@@ -234,7 +239,7 @@ class Load:
         commit = _Commit(winners, staged_at, counters)
         steps = partial(self._commit_steps, winners, staged_at, self._locked_version, counters)
         if self._plan.needs_lock and not self._locked_version and not self.ticket.is_committed:
-            steps = partial(_result_of, self._start(self._validated_steps(commit, evidence)))
+            steps = partial(_result_of, self._start(self._validated_steps(commit, ordered)))
         elif counters.are_needed or self._is_large(winners):
             steps = partial(_result_of, self._start(steps()))
         compared = partial(self._compared_steps, steps, may_differ)
@@ -367,20 +372,16 @@ class Load:
         )
         return winners, max(receipt.position for receipt in receipts)
 
-    def _evidence(self, receipts: Sequence[PartReceipt]) -> list[tuple[bytes, ...]]:
-        """Return the evidence of each partition, in order, if the load needs any."""
-        if not self._plan.needs_evidence or self.ticket.is_committed:
-            return []
-        evidence = []
-        for partition, found in sorted({each.partition: each.evidence for each in receipts}.items()):
-            if found is None or len(found) != len(self._plan.groups):
+    def _checked_receipts(self, receipts: Sequence[PartReceipt]) -> list[PartReceipt]:
+        """Return one receipt for each partition, in order. Their workers must have followed the plan."""
+        ordered = [receipt for _, receipt in sorted({each.partition: each for each in receipts}.items())]
+        for each in ordered if self._plan.needs_checks and not self.ticket.is_committed else ():
+            if each.evidence is None or len(each.evidence) != (len(each.chunks) if self._plan.notes else 0):
                 raise StatementError(
-                    f"partition {partition} was staged without the constraints and defaults of table "
+                    f"partition {each.partition} was staged without the constraints and defaults of table "
                     f"{self.ticket.table!r}; upgrade the worker, and pass its receipt on unmodified"
                 )
-            evidence.append(found)
-        check_size(self._schema, sum(len(part) for each in evidence for part in each))
-        return evidence
+        return ordered
 
     def _start(self, steps: Steps[LoadOutcome]) -> Promise[LoadOutcome]:
         """Run a commit in the background, unless one is running or has ended the load."""
@@ -401,18 +402,27 @@ class Load:
         self._dispatcher.spawn(run(), "crescando-commit")
         return done
 
-    def _validated_steps(self, commit: _Commit, evidence: Sequence[tuple[bytes, ...]]) -> Steps[LoadOutcome]:
-        """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
+    def _validated_steps(self, commit: _Commit, receipts: Sequence[PartReceipt]) -> Steps[LoadOutcome]:
+        """Lock the tables, validate, commit and unlock; start over if the lock or a replica is lost."""
         # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
         dispatcher = self._dispatcher.unordered
         if self._dispatcher is not dispatcher:
             yield dispatcher.order.barrier()
+        waits, patience = pauses(dispatcher), None
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
             tables = yield from lock_steps(dispatcher, self._plan.locked_tables)
             try:
-                outcome = yield from self._locked_steps(commit, evidence, tables)
+                outcome = yield from self._locked_steps(commit, receipts, tables)
+            except InterruptedReadError as error:
+                yield from unlock_steps(dispatcher, tables)
+                if patience is not None and not patience.left_s():
+                    raise LoadLostError(
+                        f"{self._label('validation')} could not read its rows: {error}"
+                    ) from None
+                patience = patience or Deadline(GIVE_UP_S)
+                yield next(waits)
             except Exception as error:
                 yield from unlock_steps(dispatcher, tables)
                 if not _needs_lock(error):
@@ -422,7 +432,7 @@ class Load:
                 return outcome
 
     def _locked_steps(
-        self, commit: _Commit, evidence: Sequence[tuple[bytes, ...]], tables: Locked
+        self, commit: _Commit, receipts: Sequence[PartReceipt], tables: Locked
     ) -> Steps[LoadOutcome]:
         table = next((each for each in tables.values() if each.id == self.ticket.table_id), None)
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
@@ -441,16 +451,8 @@ class Load:
         try:
             if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
-            validation = Validation(self._dispatcher.unordered, self._plan, tables)
-            loaded, *referencing = validation.decode(evidence)
-            if (merged := merged_rows(self._plan, loaded)) is not None:
-                loaded = Rows.join([loaded, merged])
-                commit = yield from self._with_merged(commit, merged)
-            yield from validation.steps(loaded, referencing)
-            if self._plan.is_resolved:
-                commit = yield from self._resolved(commit, table, loaded)
-            elif self._plan.rules.global_key:
-                yield from require_new_keys(self._dispatcher.unordered, self._plan, table, loaded)
+            if self._plan.fetched:
+                commit = yield from self._verified(commit, receipts, tables)
         except (RowsRejectedError, ConflictError, LoadGoneError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
@@ -461,42 +463,43 @@ class Load:
         )
         return (yield from steps)
 
-    def _with_merged(self, commit: _Commit, merged: Rows) -> Steps[_Commit]:
-        """Stage the result of `merged_rows` after all other rows."""
-        self._n_merged = len(merged)
-        if self._plan.is_staged_by_driver:
-            return commit
-        if any(partition == PARTITION_MAX for partition, *_ in commit.winners):
+    def _verified(self, commit: _Commit, receipts: Sequence[PartReceipt], tables: Locked) -> Steps[_Commit]:
+        """Check the staged rows, and stage what storage needs besides them."""
+        dispatcher, plan = self._dispatcher.unordered, self._plan
+        if (pin := (yield from pin_for_pages(dispatcher, self.ticket.table_id, self.ticket.load))) is None:
+            raise StatementError(f"the engine of table {self.ticket.table!r} cannot read staged rows")
+        with closing(pin):
+            read = partial(StagedShares, pin, plan, receipts)
+            validation, shares = Validation(dispatcher, plan, tables, read), read()
+            completion = Completion(dispatcher, plan, validation.table, self._stage)
+            while (share := (yield from shares.next())) is not None:
+                self._keep_alive()
+                yield from validation.add(share)
+                yield from completion.add(share)
+            yield from validation.steps()
+        if not plan.is_staged_by_driver and completion.n_merged and receipts[-1].partition == PARTITION_MAX:
             raise StatementError(
                 f"an upsert that ignores NULLs and repeats keys needs partition {PARTITION_MAX} for itself; "
                 "stage those rows under a lower number"
             )
-        winners, staged_at = self._winners([(yield from self._stage(PARTITION_MAX, merged))])
-        return replace(
-            commit, winners=(*commit.winners, *winners), staged_at=max(commit.staged_at, staged_at)
-        )
-
-    def _resolved(self, commit: _Commit, table: TableSchema, loaded: Rows) -> Steps[_Commit]:
-        """Stage what storage needs in order to apply the load by a global key."""
-        resolution = yield from resolve(self._dispatcher.unordered, self._plan, table, loaded)
-        receipts = []
-        if resolution.removals is not None:
-            receipts.append((yield from self._stage(REMOVALS, resolution.removals)))
-        of_workers = commit.winners
-        if self._plan.is_staged_by_driver:
-            receipts.append((yield from self._stage(0, resolution.rows)))
-            of_workers = ()
-        winners, staged_at = self._winners(receipts) if receipts else ((), -1)
+        own = yield from completion.finish()
+        self._n_merged = completion.n_merged
+        winners, staged_at = self._winners(own) if own else ((), -1)
         return replace(
             commit,
-            winners=(*of_workers, *winners),
+            winners=winners if plan.is_staged_by_driver else (*commit.winners, *winners),
             staged_at=max(commit.staged_at, staged_at),
-            counts=resolution.counts,
+            counts=tuple(completion.counts) if plan.is_resolved else None,
         )
+
+    def _keep_alive(self) -> None:
+        ticket, dispatcher = self.ticket, self._dispatcher
+        if dispatcher.renewals.is_due(ticket.load, ticket.lease_s):
+            dispatcher.backend.renew_load(ticket.load)
 
     def _stage(self, partition: int, rows: Rows) -> Steps[PartReceipt]:
         """Stage rows of the driver's own, unless an earlier attempt to commit has: it closed the load."""
-        columns = tuple(rows.only(self._plan.stored).columns.values())
+        columns = padded(self._schema, rows.columns, self._plan.stored)
         content = partition, digest_columns(columns)
         if content not in self._own_parts:
             part = StagedPart(self._dispatcher.unordered, self.ticket, self._schema, partition, 0)
@@ -531,16 +534,11 @@ class Load:
 
     def _prepare(self, preparation: Preparation, winners: Winners) -> Steps[None]:
         """Have storage match the keys on a branch, between the operations of other clients."""
-        ticket, dispatcher = self.ticket, self._dispatcher
-
-        def keep_alive() -> None:
-            if dispatcher.renewals.is_due(ticket.load, ticket.lease_s):
-                dispatcher.backend.renew_load(ticket.load)
-
+        ticket = self.ticket
         attempts = tuple((x, attempt) for x, attempt, _, n_rows in winners if n_rows or x == REMOVALS)
         shape = MergeShape(Kind.UPDATE, ticket.table_id, ticket.version)
         request = Request(shape, (str(ticket.load), attempts), (FULL_RING,), schema=self._schema)
-        return preparation.steps([request], request, None, keep_alive)
+        return preparation.steps([request], request, None, self._keep_alive)
 
     def _publish_steps(
         self,
@@ -686,8 +684,11 @@ class StagedPart:
         self._dispatcher = dispatcher
         self._writer = _new_writer_id(dispatcher, attempt)
         self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
-        self._buffer = ChunkBuffer(schema, plan.staged, ticket.write)
-        self._evidence = Evidence(plan) if plan.needs_evidence and not ticket.is_committed else None
+        self._buffer = ChunkBuffer(schema, plan.staged, ticket.write, plan.stored)
+        is_checked = plan.needs_checks and not ticket.is_committed
+        self._checks = RowChecks(schema, plan.worker_checks) if is_checked else None
+        self._notes: list[bytes] = []
+        self._n_checked = 0
         self._unsent: Iterator[LoadChunk] = iter(())
         self._next: LoadChunk | None = None
         """The next chunk to send; `_unsent` yields those after it."""
@@ -756,21 +757,19 @@ class StagedPart:
             digest = total((digest, digest_rows(self._plan.table, typed)))
         if self.ticket.is_committed:
             self._n_rows += typed.n_rows
-        elif self._evidence is None:
+        elif self._checks is None:
             self._unsent = self._buffer.add(typed, borders)
         else:
-            columns = self._checked(self._evidence, typed, timeout_s)
-            if self._plan.is_staged_by_driver:
-                self._n_rows += len(columns[0])
-                self._buffer.report(columns)
-            else:
-                self._unsent = self._buffer.append(columns, borders)
+            columns, notes = self._checked(self._checks, typed, timeout_s)
+            self._unsent = self._buffer.append(columns, borders, notes)
             self._failure = ""
         self._row_digest = digest
         self._send_nowait()
 
-    def _checked(self, evidence: Evidence, typed: TypedRows, timeout_s: float | None) -> tuple[Column, ...]:
-        """Fill in the defaults of some rows, check them and add them to the evidence."""
+    def _checked(
+        self, checks: RowChecks, typed: TypedRows, timeout_s: float | None
+    ) -> tuple[tuple[Column, ...], tuple[Column, ...]]:
+        """Fill in the defaults of some rows and check them; return their columns and their notes."""
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         plan = self._plan
         # Generated values also follow the keys of the other parts that this session has staged.
@@ -786,15 +785,17 @@ class StagedPart:
         columns = self._buffer.arrange(
             {x: each for x, each in named.items() if x not in plan.marks}, typed.n_rows
         )
-        # The evidence and the staged rows must not differ.
         self._failure = INTERRUPTED
         try:
-            evidence.add(Rows(named | dict(zip(plan.staged, columns, strict=True))))
+            checks.verify(Rows(dict(zip(plan.staged, columns, strict=True))))
         except CrescandoError as error:
             self._failure = str(error)
             raise
         self._supplied = supplied
-        return columns
+        first, self._n_checked = self._n_checked, self._n_checked + typed.n_rows
+        if NUMBER in plan.notes:
+            named[NUMBER] = Column(DataType.INT64, np.arange(first, self._n_checked))
+        return columns, tuple(named[name] for name in plan.notes)
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
         """Flush buffered rows, wait until all are staged, and return the receipt.
@@ -841,11 +842,10 @@ class StagedPart:
             tuple(self._digests),
             self._writer,
             self._position,
-            None if self._evidence is None else self._evidence.encode(),
+            None if self._checks is None else tuple(filter(None, self._notes)),
             tuple(self._supplied.items()),
             self._row_digest,
         )
-        self._evidence = None
         return self._receipt
 
     def __enter__(self) -> Self:
@@ -930,6 +930,7 @@ class StagedPart:
         request = Request(shape, (), chunk.ranges, load=staged, schema=self._buffer.schema)
         self._dispatcher.backend.submit_batch((request,), (pending,))
         self._digests.append(digest)
+        self._notes.append(chunk.notes)
         self._n_rows += chunk.n_rows
         self._in_flight.append((len(chunk.payload), request, pending))
         self._in_flight_bytes += len(chunk.payload)

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.client.bulk.load_plan import WAS_NULL, LoadPlan, RowChecks
 from crescando.client.bulk.rows import Rows
-from crescando.client.bulk.validation import WAS_NULL, Evidence, LoadPlan
 from crescando.client.execution.generated import generated_columns
 
 
 def merged_rows(plan: LoadPlan, loaded: Rows) -> Rows | None:
-    """Return the rows to append to the evidence `loaded`, if any. They also have all staged columns."""
+    """Return any rows to append to `loaded`, which is in load order. They have all staged columns."""
     if not plan.coalesced:
         return None
     last, groups = loaded.only(plan.table.declared_key).groups()
@@ -33,5 +33,5 @@ def merged_rows(plan: LoadPlan, loaded: Rows) -> Rows | None:
         return None
     merged = Rows(columns).keep(differs)
     merged = Rows({**merged.columns, **generated_columns(plan.formulas, merged.columns, len(merged))})
-    Evidence(plan).add(merged)  # This applies the workers' checks.
+    RowChecks(plan.table, plan.worker_checks).verify(merged)
     return merged

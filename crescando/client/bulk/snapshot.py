@@ -97,7 +97,7 @@ class Snapshot:
         with suppress(IndexError):
             self._reference.pop()
             if (pin := self._shares.pop()) is not None:
-                _release(self._dispatcher, pin)
+                release_pin(self._dispatcher, pin)
 
 
 def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
@@ -115,7 +115,7 @@ def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
 
     def release(taken: Promise[PinReplicas | None]) -> None:
         if taken.exception() is None and (pin := taken.result()) is not None:
-            _release(dispatcher, pin)
+            release_pin(dispatcher, pin)
 
     try:
         yield taken
@@ -126,7 +126,8 @@ def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
     return None if pin is None else Snapshot(dispatcher, pin)
 
 
-def _release(dispatcher: Dispatcher, pin: PinReplicas) -> None:
+def release_pin(dispatcher: Dispatcher, pin: PinReplicas) -> None:
+    """Drop a reference to a pin without waiting, even if the session has ended."""
     if not dispatcher.is_forked:
         with suppress(ClosedError, RuntimeError):  # The store has stopped, or the interpreter is exiting.
             dispatcher.backend.release_snapshot(pin)

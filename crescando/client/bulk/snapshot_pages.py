@@ -61,7 +61,7 @@ class SnapshotPages:
         pin = snapshot.replicas
         holders = tuple(sorted({*pin.unconfirmed.copy(), *pin.holdings.copy()}))
         self._ticket = ticket = PinTicket(pin.id, Position(pin.position), (), holders, pin.lease_s)
-        parts = _parts_of(pin, request)
+        parts = parts_of(pin, request)
         self._readers = [
             (each.key_range, PartReader(dispatcher, ticket, each, request, timeout_s, is_stream=True))
             for each in parts
@@ -200,7 +200,7 @@ def _pages_of(readers: list[PartReader], empty: Answer) -> Iterator[Answer]:
         yield empty
 
 
-def _parts_of(pin: PinReplicas, request: Request) -> list[PinnedPart]:
+def parts_of(pin: PinReplicas, request: Request) -> list[PinnedPart]:
     """Divide a read into the longest key ranges that have the same replicas."""
     holdings, table = pin.holdings.copy(), request.shape.table
     ends = {end for each in holdings.values() for low, high in each.ranges for end in (low, high + 1)}

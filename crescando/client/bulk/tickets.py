@@ -12,7 +12,7 @@ from typing import Literal, get_args
 import msgspec
 
 from crescando.catalog.jobs import Fingerprint
-from crescando.client.bulk.validation import LoadPlan
+from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.data.sources import is_generated
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
@@ -119,7 +119,8 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     position : int
         The log position of the last chunk.
     evidence : tuple of bytes or None
-        For a table with constraints or defaults, the keys and constrained values that the commit validates.
+        None unless the worker has applied constraints or defaults. For some loads, it has a few bits for
+        each row, such as whether an upsert has found the row's key. It has no values.
     supplied : tuple of (int, int)
         The id of each identity column in which the rows have keys, with the furthest of them.
     digest : tuple of (int, int), or None

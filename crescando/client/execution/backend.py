@@ -351,8 +351,12 @@ class Backend(Protocol):
         """Pin all tables for a transaction; the result is None if the store cannot serve reads of pins."""
         ...
 
+    def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
+        """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
+        ...
+
     def release_snapshot(self, pin: PinReplicas) -> None:
-        """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
+        """Release the result of `take_snapshot` or `pin_for_pages`; safe to call from a finalizer."""
         ...
 
     def are_on_all_processes(self, tables: Sequence[int]) -> Future[bool]:

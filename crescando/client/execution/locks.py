@@ -33,7 +33,7 @@ from crescando.errors import (
     UnknownTableError,
     is_contention,
 )
-from crescando.schema import TableSchema
+from crescando.schema import Fence, TableSchema
 from crescando.types import ProcessId
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.25
@@ -193,18 +193,22 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> St
 
 
 def lock_steps(
-    dispatcher: Dispatcher, names: Iterable[str] | Callable[[Catalog], Iterable[str]]
+    dispatcher: Dispatcher, names: Iterable[str] | Callable[[Catalog], Mapping[str, Fence | None]]
 ) -> Steps[Locked]:
     """Lock all tables at once, waiting while any is locked, and return their schemas as locked.
 
-    `names` may be a function of the catalog. Closing the generator releases a lock that is granted later.
+    `names` may be a function of the catalog, which can narrow a lock to a fence. Closing the generator
+    releases a lock that is granted later.
     """
-    waits, fixed = pauses(dispatcher), () if callable(names) else tuple(names)
+    waits, fixed = pauses(dispatcher), {} if callable(names) else dict.fromkeys(names)
     while True:
         lookup = dispatcher.unordered.backend.refresh_catalog()
         yield lookup
         catalog = lookup.result()
-        schemas = [table_of(catalog, name) for name in (names(catalog) if callable(names) else fixed)]
+        schemas = [
+            table_of(catalog, name) if fence is None else replace(catalog[name], pending=(), fence=fence)
+            for name, fence in (names(catalog) if callable(names) else fixed).items()
+        ]
         try:
             return (yield from try_lock_steps(dispatcher, schemas))
         except RefusedError as error:

@@ -6,7 +6,7 @@ that the write adds and removes, and storage computes those of the stored rows, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -26,6 +26,9 @@ Hashes = NDArray[np.uint64]
 
 _COUNTED = 1 << 20
 """The hashes that are searched at a time."""
+
+_FILTER_BITS_MAX = 25
+"""The bitmap of a `HashSet` has a byte for each value of this many leading bits."""
 
 
 def columns_of(key: Key) -> tuple[str, ...]:
@@ -55,6 +58,28 @@ def positions_in(ascending: NDArray[Any], hashes: NDArray[Any]) -> I64:
         return np.full(len(hashes), -1)
     at = ascending.searchsorted(hashes).clip(max=len(ascending) - 1)
     return np.where(ascending[at] == hashes, at, -1)
+
+
+class HashSet:
+    """Ascending hashes, with a bitmap that rules out most others without a search."""
+
+    def __init__(self, ascending: Hashes) -> None:
+        n_bits = min(max(len(ascending).bit_length() + 3, 8), _FILTER_BITS_MAX)
+        self._ascending, self._shift = ascending, np.uint64(64 - n_bits)
+        self._may_occur = np.zeros(1 << n_bits, np.bool_)
+        for start in range(0, len(ascending), _COUNTED):
+            self._may_occur[self._slots(ascending[start : start + _COUNTED])] = True
+
+    def _slots(self, hashes: Hashes) -> I64:
+        return (hashes >> self._shift).view(np.int64)
+
+    def positions(self, hashes: Hashes) -> I64:
+        """Like `positions_in`."""
+        candidates = self._may_occur[self._slots(hashes)].nonzero()[0]
+        candidates = candidates[hashes[candidates].argsort()]  # Ascending searches avoid most cache misses.
+        found = np.full(len(hashes), -1)
+        found[candidates] = positions_in(self._ascending, hashes[candidates])
+        return found
 
 
 class HashBag:
@@ -124,20 +149,37 @@ class KeyChanges:
         return hashes_of(parts, self._seed), without_nulls(parts, len(parts[0]))
 
 
+class Occurrences:
+    """`counts` the rows that have each of some ascending, distinct hashes."""
+
+    def __init__(self, wanted: Hashes) -> None:
+        self._wanted, self.counts = HashSet(wanted), np.zeros(len(wanted), np.int32)
+
+    def add(self, hashes: Hashes, sign: int = 1) -> None:
+        """Count further rows, or subtract them."""
+        for start in range(0, len(hashes) if len(self.counts) else 0, _COUNTED):
+            at = self._wanted.positions(hashes[start : start + _COUNTED])
+            np.add.at(self.counts, at[at >= 0], np.int32(sign))
+
+    def apply(self, changes: KeyChanges) -> None:
+        """Account for the changes of the key."""
+        self.add(changes.gained.ascending())
+        self.add(changes.deleted.ascending(), -1)
+        self.add(changes.updated.ascending(), -1)
+
+
 def counts_after(stored: Iterable[Hashes], changes: KeyChanges | None, wanted: Hashes) -> NDArray[np.int32]:
     """Return in how many rows each of some ascending, distinct hashes would occur after the changes."""
-    counts = np.zeros(len(wanted), np.int32)
-
-    def count(hashes: Hashes, sign: int) -> None:
-        for start in range(0, len(hashes), _COUNTED):
-            at = positions_in(wanted, hashes[start : start + _COUNTED])
-            found, n_rows = np.unique(at[at >= 0], return_counts=True)
-            counts[found] += (sign * n_rows).astype(np.int32)
-
+    found = Occurrences(wanted)
     for page in stored if len(wanted) else ():
-        count(np.sort(page), 1)  # Searches in ascending order avoid most cache misses.
+        found.add(page)
     if changes is not None:
-        count(changes.gained.ascending(), 1)
-        count(changes.deleted.ascending(), -1)
-        count(changes.updated.ascending(), -1)
-    return counts
+        found.apply(changes)
+    return found.counts
+
+
+def share_only_a_hash(table: TableSchema, unique: Unique, values: Iterable[Sequence[Any]]) -> bool:
+    """Return whether some values of a key differ although their hashes are equal."""
+    forms = {repr([x + 0.0 if isinstance(x, float) else x for x in row]) for row in values}
+    has_forms = any(table.column(name).type.descriptor.canonical for name in unique.columns)
+    return len(forms) > 1 and not has_forms  # 5 and 5.0 are two forms of one value.

@@ -20,6 +20,7 @@ from crescando.engine.base import (
     Explained,
     Failed,
     Partials,
+    PinnedTables,
     Results,
     Rows,
     TransferChunk,
@@ -155,6 +156,13 @@ class KvEngine(OldEngineMethods):
 
         acquire = self._versions.acquire
         return KvPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
+
+    def pin_staged(self, load: str, table: TableSchema, columns: Sequence[int], owned: Scope) -> PinnedTables:
+        """See `Engine.pin_staged`."""
+        from crescando.engine.staged_pins import pin_copy, staged_schema
+
+        chunks = [rows.chunk(table, load) for _, name, rows in self._loads.snapshot(owned) if name == load]
+        return pin_copy(KvEngine(), chunks, staged_schema(table, columns), owned)
 
     def _reader_of(self, tables: dict[int, KvTable]) -> KvEngine:
         """Return an engine that reads pinned tables, and shares this one's plans and counters."""

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+import numpy as np
 from msgspec.structs import replace
 
 from crescando.engine.base import TransferChunk
@@ -112,6 +113,12 @@ class KvStagedRows:
             )
         lists[STAGED_ATTEMPT], lists[STAGED_ROW] = ([row_id[n] for row_id in row_ids] for n in (0, 1))
         return tuple(to_column(as_value(lists[i], kind)) for i, kind in self.stored_columns(schema))
+
+    def chunk(self, schema: TableSchema, load: str) -> TransferChunk:
+        """Return all rows in the form in which they are transferred."""
+        row_ids = list(self.rows)
+        positions = np.array([row_id[2] for row_id in row_ids], np.uint64)
+        return TransferChunk(schema.id, schema.version, positions, self.columns(schema, row_ids), load)
 
 
 class _KvStepCounts(StepCounts):

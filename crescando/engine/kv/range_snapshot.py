@@ -65,9 +65,7 @@ class KvRangeSnapshot:
         index -= len(self._record_chunks)
         if index >= len(self._chunks):
             schema, load, staged = self._staged[index - len(self._chunks)]
-            row_ids = list(staged.rows)
-            ring = np.array([row_id[2] for row_id in row_ids], np.uint64)
-            return TransferChunk(schema.id, schema.version, ring, staged.columns(schema, row_ids), load)
+            return staged.chunk(schema, load)
         schema, saved = self._chunks[index]
         kinds = [column.type for column in schema.columns]
         rows: Sequence[Sequence[Any]] = [values for values, _, _ in saved]

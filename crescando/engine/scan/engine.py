@@ -23,7 +23,16 @@ from msgspec.structs import replace
 
 from crescando._moved import OldEngineMethods
 from crescando.engine import kernels
-from crescando.engine.base import Cancelled, EncodedChunk, Engine, Explained, Failed, Results, TransferChunk
+from crescando.engine.base import (
+    Cancelled,
+    EncodedChunk,
+    Engine,
+    Explained,
+    Failed,
+    PinnedTables,
+    Results,
+    TransferChunk,
+)
 from crescando.engine.changes import Captured
 from crescando.engine.columns.buffers import IncomingBuffer
 from crescando.engine.columns.sort_keys import Mask
@@ -391,6 +400,14 @@ class ScanEngine(OldEngineMethods):
 
         acquire = self._versions.acquire
         return ScanPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
+
+    def pin_staged(self, load: str, table: TableSchema, columns: Sequence[int], owned: Scope) -> PinnedTables:
+        """See `Engine.pin_staged`."""
+        from crescando.engine.scan.bulk.staged_pin import ScanStagedPin
+        from crescando.engine.staged_pins import staged_schema
+
+        staged = self._tables[table.id].staged.get(load) if table.id in self._tables else None
+        return ScanStagedPin(staged, staged_schema(table, columns), self._ranges, self._evaluator)
 
     def _new_reader(self) -> ScanEngine:
         """Return an engine for the snapshots of tables, which shares this one's caches and counters."""

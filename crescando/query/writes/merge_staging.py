@@ -8,7 +8,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.bulk.defaults import completed_rows, supplied_by
-from crescando.client.bulk.validation import LoadPlan
+from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult

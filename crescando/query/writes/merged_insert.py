@@ -14,8 +14,8 @@ import numpy as np
 
 from crescando.catalog.constraints import Check, Key, Unique
 from crescando.client.bulk.defaults import completed_rows, supplied_by
+from crescando.client.bulk.load_plan import LoadPlan, with_nulls
 from crescando.client.bulk.rows import Rows
-from crescando.client.bulk.validation import LoadPlan, with_nulls
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult

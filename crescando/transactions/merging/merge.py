@@ -26,7 +26,7 @@ from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
-from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in
+from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import rows_rejected
@@ -175,9 +175,7 @@ class Merge:
         table, gained = changes.table, changes.keys[unique.key].gained.distinct()
         for hashed in gained[self._counts(table.name, unique.key, gained) > 1][:1]:
             values = self._values(table.name, unique.key, hashed)
-            forms = {repr([x + 0.0 if isinstance(x, float) else x for x in row]) for row in values}
-            has_forms = any(table.column(name).type.descriptor.canonical for name in unique.columns)
-            if len(forms) > 1 and not has_forms:  # Unlike 5 and 5.0, these only share a hash.
+            if share_only_a_hash(table, unique, values):
                 raise RefusedError(OUTDATED)
             error = duplicate(table, unique, values[0])
             if table.is_constrained:

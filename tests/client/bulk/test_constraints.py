@@ -20,8 +20,7 @@ import pytest
 import crescando
 from crescando import LoadTicket, PartReceipt
 from crescando.certificates import Authority
-from crescando.client.bulk import rows as row_sets
-from crescando.client.bulk import validation
+from crescando.client.bulk import staged_rows, stored_rows, validation
 from crescando.client.bulk.load import Load
 from crescando.client.execution.locks import lock_steps, locked
 from crescando.client.futures.waiting import wait
@@ -196,10 +195,18 @@ def run_random_loads(store, seed, n_loads):
     assert outcomes == {False, True}
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, 4)))
+def as_if_large(monkeypatch):
+    """Validate every load in several shares, by pages of whole tables."""
+    monkeypatch.setattr(stored_rows, "LISTED_MAX", 0)
+    monkeypatch.setattr(staged_rows, "SHARE_BYTES", 50)
+    monkeypatch.setattr(validation, "LOOKUP_ROWS", 0)
+    monkeypatch.setattr(stored_rows, "_is_long", lambda *_: True)
+
+
+@pytest.mark.parametrize("seed", range(scaled(2, 4)))
 def test_every_mode_is_accepted_exactly_if_its_result_is_valid(store, seed, monkeypatch):
     if seed % 2:
-        monkeypatch.setattr(row_sets, "LISTED_MAX", 0)
+        as_if_large(monkeypatch)
     run_random_loads(store, seed, scaled(30, 200))
 
 
@@ -334,7 +341,7 @@ def test_truncating_aborts_an_open_load(store, definition):
 @full_only
 @pytest.mark.parametrize("listed_max", [0, 10])
 def test_foreign_keys_of_every_type_are_compared_by_value(store, monkeypatch, listed_max):
-    monkeypatch.setattr(row_sets, "LISTED_MAX", listed_max)
+    monkeypatch.setattr(stored_rows, "LISTED_MAX", listed_max)
     values = {
         "DATE": [date(2020, 1, 1), date(2020, 1, 2)],
         "TIMESTAMP": [datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, 0, 0, 0, 1, tzinfo=UTC)],
@@ -364,7 +371,7 @@ def test_a_driver_that_ends_after_sealing_frees_its_lock_and_keys(store):
     assert rows(store, "child") == [(1, None, 5, "y")]
 
 
-def test_large_reads_are_split_and_evidence_is_limited(store, monkeypatch):
+def test_large_reads_are_split(store, monkeypatch):
     load(store, "child", {"tag": [str(n) for n in range(50)], "parent": [2] * 50})
     submit = store._dispatcher.backend.submit_batch
 
@@ -378,9 +385,6 @@ def test_large_reads_are_split_and_evidence_is_limited(store, monkeypatch):
     load(store, "child", {"parent": [1, 2, 3]})
     with pytest.raises(ConstraintError, match="child_parent_fkey"):
         load(store, "parent", {"id": [1, 3]}, write="overwrite")
-    monkeypatch.setattr(validation, "EVIDENCE_BYTES_MAX", 1000)
-    with pytest.raises(StatementError, match="split the load"):
-        load(store, "child", {"tag": ["x" * 2000]})
     monkeypatch.undo()
 
 

@@ -36,6 +36,7 @@ from crescando.errors import StatementError
 from crescando.protocol.narrowing import narrowed
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
 
 PAGE_BYTES = 4 << 20
@@ -52,7 +53,8 @@ TURNS_MAX = READS_MAX // 2
 class TakePin:
     """Pin tables at log position `at`, where this process owns the ranges `owned`.
 
-    The pin is refused if existing pins already retain more than `bytes_max`.
+    The pin is refused if existing pins already retain more than `bytes_max`. With `staged`, a load's id,
+    table and column ids, it has the rows of that load instead.
     """
 
     pin: PinId
@@ -61,6 +63,7 @@ class TakePin:
     at: int
     bytes_max: int
     is_transactional: bool = False
+    staged: tuple[str, TableSchema, tuple[int, ...]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,12 +145,12 @@ class PinWorker:
             self._taken.append((step.pin, PinFault("over", reason)))
             return
         try:
-            pin = self._pins[step.pin] = engine.pin(step.tables)
+            pin = engine.pin_staged(*step.staged, step.owned) if step.staged else engine.pin(step.tables)
         except CapabilityError as refusal:
             self._taken.append((step.pin, PinFault("over", str(refusal))))
             return
-        self._by_position[step.at], self._positions[step.pin] = pin, step.at
-        if step.is_transactional:
+        self._pins[step.pin], self._by_position[step.at], self._positions[step.pin] = pin, pin, step.at
+        if step.is_transactional and step.staged is None:
             self._evictable[step.pin] = None
         weighed = () if step.is_transactional else pin.schemas
         sizes = [[pin.weigh(schema.id, (key_range,)) for key_range in step.owned] for schema in weighed]

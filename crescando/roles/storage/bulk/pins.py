@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 
 from crescando.engine.statement.shape import JoinShape, decode_parameters
+from crescando.errors import LOAD_GONE
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     CLOSED,
@@ -47,8 +48,9 @@ from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Pin, decode_control
 from crescando.routing.store import StoreConfig
 from crescando.routing.tables import TableConfig
+from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
-from crescando.types import ProcessId
+from crescando.types import LoadId, ProcessId
 
 ENDED_MAX = 1024
 """Number of ended pins for which the reason is remembered."""
@@ -97,6 +99,14 @@ class _Pin:
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
     routing_state: bytes = b""
+
+
+def _staged(load: LoadId, config: StoreConfig) -> tuple[str, TableSchema, tuple[int, ...]] | None:
+    """Return `TakePin.staged`, or None if the load is not open."""
+    if (found := config.loads.find(load)) is None:
+        return None
+    table = next(each for each in config.tables if each.id == found.table)
+    return str(load), table, found.columns
 
 
 class PinManager:
@@ -164,6 +174,10 @@ class PinManager:
                 "snapshots",
             )
             return
+        staged = None if body.load is None else _staged(body.load, config)
+        if body.load is not None and staged is None:
+            self._record_end(pin, f"{LOAD_GONE}: {body.load}")
+            return
         tables = body.tables or tuple(table.id for table in config.tables)
         absent = tuple(table for table in tables if not config.stores(self.me, table))
         avoided = config.avoided(self.me, tables) if isinstance(config, TableConfig) else ()
@@ -173,7 +187,8 @@ class PinManager:
         self._n_transactional += body.is_transactional
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
-        self._put(TakePin(pin, tables, owned, at, self._limits.pinned_bytes, body.is_transactional), at)
+        bytes_max = self._limits.pinned_bytes
+        self._put(TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged), at)
 
     # Client requests.
 
