@@ -11,9 +11,21 @@ from unittest.mock import patch
 
 import pytest
 
+from crescando.client.bulk import staged_rows, stored_rows, validation
 from crescando.engine import preparing
 from crescando.engine.scan.branches import branch, matching, staged, staged_keys
 from crescando.transactions.merging import merge
+
+
+@contextmanager
+def large_loads():
+    """Validate every load in several shares, and read whole tables in pages for it."""
+    with (
+        patch.multiple(stored_rows, LISTED_MAX=0, _is_long=lambda dispatcher, _: dispatcher.draft is None),
+        patch.object(staged_rows, "_n_shares", lambda _: 3),
+        patch.object(validation, "LOOKUP_ROWS", 0),
+    ):
+        yield
 
 
 @contextmanager
@@ -28,6 +40,7 @@ def all_large(*, drops=False):
         return is_ready
 
     with ExitStack() as stack:
+        stack.enter_context(large_loads())
         stack.enter_context(patch.object(preparing, "LARGE_ROWS", 0))
         stack.enter_context(patch.object(merge, "LARGE_ROWS", -1))
         stack.enter_context(patch.multiple(staged_keys, STEP_ROWS=50, STRING_STEP_ROWS=20))

@@ -2,6 +2,7 @@
 
 import pickle
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import date, timedelta
 from decimal import Decimal
 from itertools import count
@@ -17,6 +18,7 @@ import crescando
 from crescando.client.bulk.tickets import LoadOutcome
 from crescando.errors import ConflictError, ConstraintError, CrescandoError, LoadConflictError
 from crescando.transactions.dispatcher import TransactionDispatcher
+from tests.branches import large_loads
 from tests.scale import FULL, quick_cases
 
 JOBS = count()
@@ -138,7 +140,9 @@ def test_writes_loads_and_feeds_agree_with_the_default_placement(tmp_path, kind,
         states = {where: {} for where in feeds}
         for step in range(100 if FULL else 40):
             seed = f"{kind} {engine} {step}"
-            assert outcome(store, "placed", seed) == outcome(store, "plain", seed), seed
+            with large_loads() if step % 2 else nullcontext():
+                placed = outcome(store, "placed", seed)
+            assert placed == outcome(store, "plain", seed), seed
             assert (rows("placed"), rows("placed_notes")) == (rows("plain"), rows("plain_notes")), seed
             if step % 3 == 0:
                 marker = 100, 1, 1, seed

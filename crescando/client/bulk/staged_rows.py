@@ -66,9 +66,10 @@ class StagedShares:
         if self._residues is None:
             parts, n_bytes = yield from self._collect(Residue(), SHARE_BYTES)
             self._require_all()
-            n_shares = ceil(n_bytes / SHARE_BYTES)
-            self._residues = [Residue(number, n_shares) for number in range(n_shares) if n_shares > 1]
-            if parts:
+            self._residues = []
+            if (n_shares := _n_shares(n_bytes)) > 1:
+                self._residues += (Residue(number, n_shares) for number in range(n_shares))
+            elif parts:
                 return self._in_load_order(parts, Residue())
         while self._residues:
             residue = self._residues.pop(0)
@@ -133,3 +134,7 @@ class StagedShares:
             rows = rows.take(np.lexsort((notes[NUMBER].values, receipts)))
         merged = merged_rows(plan, rows)
         return Share(rows if merged is None else Rows.join([rows, merged]), residue, merged)
+
+
+def _n_shares(n_bytes: int) -> int:
+    return ceil(n_bytes / SHARE_BYTES)

@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from importlib.metadata import distribution
@@ -20,7 +21,7 @@ import pytest
 import crescando
 from crescando import LoadTicket, PartReceipt
 from crescando.certificates import Authority
-from crescando.client.bulk import staged_rows, stored_rows, validation
+from crescando.client.bulk import stored_rows, validation
 from crescando.client.bulk.load import Load
 from crescando.client.execution.locks import lock_steps, locked
 from crescando.client.futures.waiting import wait
@@ -35,6 +36,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.types import AT_COMMIT
+from tests.branches import large_loads
 from tests.scale import full_only, quick_cover, scaled
 
 JOBS = (f"job {n}" for n in count())
@@ -195,19 +197,10 @@ def run_random_loads(store, seed, n_loads):
     assert outcomes == {False, True}
 
 
-def as_if_large(monkeypatch):
-    """Validate every load in several shares, by pages of whole tables."""
-    monkeypatch.setattr(stored_rows, "LISTED_MAX", 0)
-    monkeypatch.setattr(staged_rows, "SHARE_BYTES", 50)
-    monkeypatch.setattr(validation, "LOOKUP_ROWS", 0)
-    monkeypatch.setattr(stored_rows, "_is_long", lambda *_: True)
-
-
 @pytest.mark.parametrize("seed", range(scaled(2, 4)))
-def test_every_mode_is_accepted_exactly_if_its_result_is_valid(store, seed, monkeypatch):
-    if seed % 2:
-        as_if_large(monkeypatch)
-    run_random_loads(store, seed, scaled(30, 200))
+def test_every_mode_is_accepted_exactly_if_its_result_is_valid(store, seed):
+    with large_loads() if seed % 2 else nullcontext():
+        run_random_loads(store, seed, scaled(30, 200))
 
 
 @full_only
