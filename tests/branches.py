@@ -21,7 +21,9 @@ from crescando.transactions.merging import merge
 def large_loads():
     """Validate every load in several shares, and read whole tables in pages for it."""
     with (
-        patch.multiple(stored_rows, LISTED_MAX=0, _is_long=lambda dispatcher, _: dispatcher.draft is None),
+        patch.multiple(
+            stored_rows, LISTED_MAX=0, HASHES_MAX=2, _is_long=lambda dispatcher, _: dispatcher.draft is None
+        ),
         patch.object(staged_rows, "_n_shares", lambda _: 3),
         patch.object(validation, "LOOKUP_ROWS", 0),
     ):

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import Literal, Self, get_args
+from typing import Literal, Self, TypeVar, get_args
 
 import msgspec
 import numpy as np
@@ -73,6 +73,7 @@ from crescando.errors import (
     ClosedError,
     ConflictError,
     CrescandoError,
+    DeadlineError,
     InvariantError,
     LoadConflictError,
     LoadGoneError,
@@ -94,6 +95,8 @@ from crescando.protocol.requests import (
 )
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
+
+T = TypeVar("T")
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 """Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
@@ -159,6 +162,7 @@ class Load:
         self._mutex = threading.Lock()
         self._pendings: dict[tuple[str, int], Pending] = {}
         self._own_parts: dict[tuple[int, bytes], PartReceipt] = {}
+        self._n_steps = 0
         self._n_merged = 0  # The driver's own rows, which storage counts as updates.
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
@@ -183,7 +187,7 @@ class Load:
         receipts : iterable of PartReceipt
             One receipt per partition.
         timeout_s : float, optional
-            Seconds to wait. Defaults to the session's timeout.
+            Seconds to wait. By default, the session's timeout limits the time without progress.
         may_differ : str
             What may differ from a committed load of the same job and epoch, for this one to be skipped as
             its repeat: ``"nothing"``, ``"timestamps"`` outside the primary key, or ``"rows"``.
@@ -218,7 +222,29 @@ class Load:
             If the timeout expires. Call again to learn the outcome.
         """
         given = tuple(receipts)
-        return run_procedure(lambda: self.commit_nowait(given, may_differ=may_differ).result(timeout_s))
+        return run_procedure(
+            lambda: self._result(self.commit_nowait(given, may_differ=may_differ), timeout_s)
+        )
+
+    def _result(self, handle: StepsHandle[LoadOutcome], timeout_s: float | None) -> LoadOutcome:
+        while True:
+            n_steps = self._n_steps
+            try:
+                return handle.result(timeout_s)
+            except DeadlineError:
+                if timeout_s is not None or self._n_steps == n_steps:
+                    raise
+
+    def _counted(self, steps: Steps[T]) -> Steps[T]:
+        """Run work whose duration grows with the load, and count each of its steps as progress."""
+        with closing(steps):
+            try:
+                while True:
+                    yield next(steps)
+                    self._n_steps += 1
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
 
     def commit_nowait(
         self, receipts: Iterable[PartReceipt], *, may_differ: MayDiffer = "nothing"
@@ -452,7 +478,7 @@ class Load:
             if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
             if self._plan.fetched:
-                commit = yield from self._verified(commit, receipts, tables)
+                commit = yield from self._counted(self._verified(commit, receipts, tables))
         except (RowsRejectedError, ConflictError, LoadGoneError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
@@ -523,7 +549,7 @@ class Load:
             return self._outcome
         with closing(Preparation(self._dispatcher.unordered)) as preparation:
             if self._is_large(winners):
-                yield from self._prepare(preparation, winners)
+                yield from self._counted(self._prepare(preparation, winners))
             return (yield from self._publish_steps(winners, staged_at, locked_version, counters, counts))
 
     def _is_large(self, winners: Winners) -> bool:

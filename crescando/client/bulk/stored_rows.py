@@ -17,7 +17,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups, rows_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.client.integrity.key_changes import HashSet, hashes_of
+from crescando.client.integrity.key_changes import HashBag, Hashes, HashSet, hashes_of
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import ReadFailedError
@@ -26,8 +26,11 @@ from crescando.expressions.expression import ColumnName, Expr, call, param
 from crescando.expressions.values.columns import take
 from crescando.schema import TableSchema
 
-LISTED_MAX = 262_144
-"""Up to this many values are looked up with an IN list. For more, storage returns the whole column."""
+LISTED_MAX = 4_096
+"""Up to this many values are looked up with an IN list, which can use a key but is slow to route."""
+
+HASHES_MAX = 65_536
+"""Up to this many, storage scans for a list of their hashes. For more, it returns the whole column."""
 
 SLICES_MAX = 4_096
 """A read that exceeds the size limit of a result is split by hash, into at most this many."""
@@ -84,7 +87,7 @@ def stored_rows(
     outputs = [ColumnName(name) for name in names]
     wanted = filter_for(dispatcher, outputs[:n_matched], matching)
     wanted = wanted.also(None if residue is None else residue.restrict(None, outputs[:n_matched]))
-    hashes = HashSet(np.sort(hashes_of(matching.columns.values(), _SEED)))
+    hashes = HashSet(_distinct_hashes(matching))
 
     def keep(page: Sequence[Column]) -> None:
         rows = Rows(dict(zip(names, page, strict=True)))
@@ -152,6 +155,10 @@ def _read_whole(
 def filter_for(dispatcher: Dispatcher, terms: Sequence[Expr], matching: Rows) -> Filter:
     """Return a filter that passes at least the rows in which `terms` equal one of the `matching` rows."""
     found, bytes_max = Filter(), dispatcher.backend.request_bytes_max
+    are_columns = all(isinstance(each, ColumnName) for each in terms)
+    if are_columns and LISTED_MAX < len(matching) <= min(HASHES_MAX, bytes_max // 64):
+        hashes = tuple(_distinct_hashes(matching).view(np.int64).tolist())
+        return Filter(call("hash_row", _SEED, *terms).isin(param(0)), (hashes,), is_listed=True)
     for term, column in zip(terms, matching.columns.values(), strict=True):
         first = len(found.params)
         if column.type.is_float or not (column.valid is None or column.valid.all()):
@@ -166,6 +173,12 @@ def filter_for(dispatcher: Dispatcher, terms: Sequence[Expr], matching: Rows) ->
         if len(found.params) > 2:
             break
     return found
+
+
+def _distinct_hashes(rows: Rows) -> Hashes:
+    hashes = HashBag()
+    hashes.add(hashes_of(rows.columns.values(), _SEED))
+    return hashes.distinct()
 
 
 def _listed_bytes(column: Column) -> int:

@@ -27,8 +27,8 @@ Hashes = NDArray[np.uint64]
 _COUNTED = 1 << 20
 """The hashes that are searched at a time."""
 
-_FILTER_BITS_MAX = 25
-"""The bitmap of a `HashSet` has a byte for each value of this many leading bits."""
+_DIRECTORY_BITS_MAX = 24
+"""The directory of a `HashSet` has an entry for each value of this many leading bits."""
 
 
 def columns_of(key: Key) -> tuple[str, ...]:
@@ -61,24 +61,32 @@ def positions_in(ascending: NDArray[Any], hashes: NDArray[Any]) -> I64:
 
 
 class HashSet:
-    """Ascending hashes, with a bitmap that rules out most others without a search."""
+    """Ascending, distinct hashes. They are spread evenly, so their leading bits nearly locate each one."""
 
     def __init__(self, ascending: Hashes) -> None:
-        n_bits = min(max(len(ascending).bit_length() + 3, 8), _FILTER_BITS_MAX)
+        n_bits = min(len(ascending).bit_length() + 1, _DIRECTORY_BITS_MAX)
         self._ascending, self._shift = ascending, np.uint64(64 - n_bits)
-        self._may_occur = np.zeros(1 << n_bits, np.bool_)
-        for start in range(0, len(ascending), _COUNTED):
-            self._may_occur[self._slots(ascending[start : start + _COUNTED])] = True
+        self._starts = np.zeros(1 << n_bits, np.int32 if len(ascending) < 1 << 31 else np.int64)
+        """By leading bits, one more than the index of the first hash that has them, or 0."""
+        for start in reversed(range(0, len(ascending), _COUNTED)):
+            slots = self._slots(ascending[start : start + _COUNTED])
+            firsts = np.flatnonzero(np.diff(slots, prepend=-1))
+            self._starts[slots[firsts]] = start + firsts + 1
 
     def _slots(self, hashes: Hashes) -> I64:
         return (hashes >> self._shift).view(np.int64)
 
     def positions(self, hashes: Hashes) -> I64:
         """Like `positions_in`."""
-        candidates = self._may_occur[self._slots(hashes)].nonzero()[0]
-        candidates = candidates[hashes[candidates].argsort()]  # Ascending searches avoid most cache misses.
-        found = np.full(len(hashes), -1)
-        found[candidates] = positions_in(self._ascending, hashes[candidates])
+        found, starts = np.full(len(hashes), -1), self._starts[self._slots(hashes)]
+        rows = starts.nonzero()[0]
+        at = starts[rows].astype(np.int64) - 1
+        while len(rows):
+            present, wanted = self._ascending[at], hashes[rows]
+            equal = (present == wanted).nonzero()[0]
+            found[rows[equal]] = at[equal]
+            further = ((present < wanted) & (at < len(self._ascending) - 1)).nonzero()[0]
+            rows, at = rows[further], at[further] + 1
         return found
 
 

@@ -1,6 +1,7 @@
 """The driver validates a load on the rows that storage has staged."""
 
 from contextlib import nullcontext
+from itertools import islice
 
 import numpy as np
 import pytest
@@ -9,8 +10,9 @@ from msgspec.structs import replace
 import crescando
 from crescando.client.bulk import load as loads
 from crescando.client.bulk import paging, staged_rows, validation
+from crescando.client.execution.locks import pauses
 from crescando.engine import KvEngine
-from crescando.errors import ConstraintError, LoadLostError
+from crescando.errors import ConstraintError, DeadlineError, LoadLostError
 from tests.branches import large_loads
 from tests.client.bulk.test_constraints import load, staged
 from tests.engine.plugged import Minimal
@@ -110,6 +112,20 @@ def test_rows_that_storage_lacks_are_not_taken_as_valid(store, monkeypatch):
     with pytest.raises(LoadLostError, match="storage has 2 staged rows, but the receipts total 3"):
         begun.commit([replace(receipt, n_rows=3)])
     assert begun.commit([receipt]).inserted == 2
+
+
+def test_the_default_timeout_limits_only_the_time_without_progress(monkeypatch):
+    def slow(self):
+        for _ in range(30):
+            yield next(islice(pauses(self._dispatcher), 5, None))
+
+    with crescando.open(timeout_s=2) as store:
+        create_tables(store)
+        monkeypatch.setattr(validation.Validation, "steps", slow)
+        begun, receipts = staged(store, "child", children([1]))
+        with pytest.raises(DeadlineError):
+            begun.commit(receipts, 0.3)
+        assert begun.commit(receipts).inserted == 1
 
 
 class WithoutStagedPins(KvEngine):
