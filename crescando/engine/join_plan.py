@@ -24,6 +24,7 @@ from crescando.engine.statement.relations import (
     on_table,
     split_id,
 )
+from crescando.engine.statement.row_keys import row_key_columns, with_row_key
 from crescando.engine.statement.shape import (
     Aggregate,
     ColumnRef,
@@ -162,7 +163,7 @@ class JoinPlan:
             return
         schema = self.schemas[relation.table]
         shape = Shape(Kind.READ, schema.id, schema.version, on_table(where), aggregates=_COUNT)
-        self.filters[relation.number] = make_plan(shape, schema)
+        self.filters[relation.number] = make_plan(shape, with_row_key(schema))
 
     def _source(self, relation: Relation) -> Types:
         source = relation.source
@@ -177,7 +178,8 @@ class JoinPlan:
         schema = self.schemas.get(source.table)
         if schema is None or schema.version != source.version:
             raise StaleShape(f"table {source.table} has been altered or dropped")
-        return {column_id(relation.number, each.id): each.type for each in schema.columns}
+        columns = *schema.columns, *row_key_columns(schema)
+        return {column_id(relation.number, each.id): each.type for each in columns}
 
     def _check_join(self, types: Types, join: RelationJoin) -> Types:
         joined = self._check(join.relation)

@@ -20,6 +20,7 @@ import numpy as np
 
 from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.system_columns import KEY_POSITION
 from crescando.engine.expressions.constants import is_float32, validate_column
 from crescando.engine.functions import plugins
 from crescando.engine.statement.functions import (
@@ -33,6 +34,7 @@ from crescando.engine.statement.functions import (
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.relations import NO_JOINS
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
@@ -125,8 +127,9 @@ def validate_merge(shape: MergeShape, table: TableSchema, source: TableSchema) -
     types = {each.id: each.type for each in source.columns}
     if shape.where is not None or shape.returning or types.pop(shape.action, None) is not DataType.INT8:
         raise StatementError("a merge needs a column of actions, and can have no clause but assignments")
-    keys = {table.column(name).id for name in (*table.declared_key, *table.key_columns)}
     required = {each.id for each in table.columns if shape.inserts and not each.nullable}
+    table = with_row_key(table) if KEY_POSITION in types else table  # Without it, rows are only inserted.
+    keys = {table.column(name).id for name in (*identifying_key(table), *table.key_columns)}
     has_columns = types.items() <= {(x.id, x.type) for x in table.columns} and types.keys() >= keys | required
     if source.id == table.id or source.declared_key or not has_columns:
         raise StatementError(f"the staged rows of a merge lack the columns of table {table.name!r}")

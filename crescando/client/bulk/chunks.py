@@ -25,6 +25,7 @@ from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.partitioner import partitioner_of
 from crescando.engine.statement.ranges import RANGES_MAX, ranges_of_positions
+from crescando.engine.statement.row_keys import RING_COLUMN, is_placed_at_random
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.values.columns import RowSplit, null_column, split_column
@@ -66,9 +67,11 @@ class ChunkBuffer:
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills_missing = write in ("insert", "overwrite")
         self._only_seeks = write in ("update", "delete")
+        self._has_positions = any(each.id == RING_COLUMN.id for each in self._definitions)
+        """Whether these are staged rows of a merge, which must be placed with the rows that they change."""
         # A partitioner plug-in could reject the padding.
         is_unplaced = self._stored != columns and isinstance(schema.partition, CustomPartition)
-        self._is_keyless = is_unplaced or not (schema.partition_key or schema.is_reference)
+        self._is_evenly_spaced = is_unplaced or (is_placed_at_random(schema) and not self._has_positions)
         self.rejected_keys: dict[Scalar, str] = {}
         """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
@@ -122,8 +125,14 @@ class ChunkBuffer:
 
     def _positions(self, columns: tuple[Column, ...]) -> NDArray[np.uint64]:
         schema, names = self.schema, list(self._stored)
-        if self._is_keyless:
+        if self._is_evenly_spaced:
             return _evenly_spaced(len(columns[0]))
+        if self._has_positions:
+            given = columns[names.index(RING_COLUMN.name)]
+            positions: NDArray[np.uint64] = given.values.view(np.uint64)
+            if given.valid is None:
+                return positions
+            return np.where(given.valid, positions, _evenly_spaced(len(given)))  # New rows have none.
         if self._only_seeks and isinstance(schema.partition, CustomPartition) and schema.primary_key:
             keys = columns[names.index(schema.partition_key)]
             return partitioner_of(schema).sought_positions(keys, self.rejected_keys)
@@ -168,7 +177,7 @@ class ChunkBuffer:
 
     def _encoded_positions(self, positions: NDArray[np.uint64]) -> EncodedValues:
         words = positions.view(np.int64)
-        if not self._is_keyless or len(words) < 2:
+        if not self._is_evenly_spaced or len(words) < 2:
             return EncodedValues.of(Column(DataType.INT64, words))
         step = int(np.diff(words[:2])[0])
         return EncodedValues(DataType.INT64, RunLengthColumn(step, np.zeros(1, np.int64), words[:1]))

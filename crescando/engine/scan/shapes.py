@@ -18,7 +18,8 @@ from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
 from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Apply, JoinShape, Shape, Term
+from crescando.engine.statement.row_keys import with_row_key
+from crescando.engine.statement.shape import Apply, JoinShape, Kind, Shape, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, columns_of, terms_of
 from crescando.errors import StatementError
@@ -161,7 +162,8 @@ def _planned(shape: Shape, schemas: Mapping[int, TableSchema]) -> ShapePlan | Jo
                 if table not in schemas or schemas[table].version != version:
                     raise StaleShape(f"table {table} has been altered or dropped")
             return JoinPlan(shape, schemas)
-        return make_plan(shape, schemas[shape.table])
+        schema = schemas[shape.table]
+        return make_plan(shape, with_row_key(schema) if shape.kind is Kind.READ else schema)
     except (StaleShape, StatementError) as fault:
         return fault.with_traceback(None)  # Its frames would retain the batch.
 

@@ -346,7 +346,8 @@ class MergeShape(Shape, frozen=True, array_like=True):
 
     The source has some of the table's columns under the same ids, including its declared key, and the column
     `action`. An update sets the assigned columns of the row with the same key to those of the staged row. An
-    insert replaces any such row, and is ignored unless the merge `inserts`.
+    insert replaces any such row, and is ignored unless the merge `inserts`. For a table without a declared
+    key, updates and deletes need the columns of its row key (`row_keys`), and an insert only adds a row.
 
     The client validates the staged rows. So that replicas agree in any case, a row is ignored if the table
     cannot store its values, or if a second one changes or inserts the same key.

@@ -21,6 +21,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.columns.system_columns import descriptor_indexes
 from crescando.engine.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
 from crescando.engine.statement.shape import column_of
 from crescando.engine.storage import zones
@@ -71,7 +72,7 @@ class _Access:
     def __init__(self, table: ScanTable, columns: Sequence[int]) -> None:
         self._columns = columns
         self._strings = [each for each in dict.fromkeys(columns) if each in table.dictionaries]
-        indices = {column: index for index, column in enumerate(sorted(table.types))}
+        indices = descriptor_indexes(table.types)
         self._plan = msgspec.Raw(_encode([(indices[x], self._form(x, table.types[x])) for x in columns]))
 
     def _form(self, column: int, kind: DataType) -> int:

@@ -33,18 +33,20 @@ from crescando.engine.columns.frame_of_reference import (
 from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.system_columns import HIDDEN_ORDINAL
 from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.rows import COLUMNS, KEYED_ROWS
+from crescando.engine.kernels.rows import COLUMNS, KEYED_ROWS, N_COLUMNS
 from crescando.engine.storage import zones
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
+from crescando.engine.storage.row_key_columns import RowKeyColumns
 from crescando.engine.storage.segment_data import U64, SegmentData
 from crescando.engine.storage.sharing import Sharing
 from crescando.engine.storage.zones import Zones
 from crescando.schema import DataType
 
-_DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator"})
+_DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator", "_positions"})
 
 _LISTED_ROWS_MAX = 256
 """For few rows, NumPy would release the interpreter lock for less time than it takes to regain it."""
@@ -185,7 +187,10 @@ class Segment(SegmentData):
             """Clear the descriptor whenever something that it describes is replaced."""
             if name in _DESCRIBED:
                 self.descriptor.clear()
-                value = DescribedColumns(self.descriptor, value) if isinstance(value, dict) else value
+                if name == "data" and HIDDEN_ORDINAL in value:
+                    value = RowKeyColumns(self.descriptor, value, self)
+                elif isinstance(value, dict):
+                    value = DescribedColumns(self.descriptor, value)
             object.__setattr__(self, name, value)
 
     @staticmethod
@@ -195,6 +200,8 @@ class Segment(SegmentData):
         segment.descriptor, segment.is_guarded, segment.range_index = Descriptor(), True, range_index
         segment.capacity = segment.n_rows = segment._high_water = snapshot.n_rows
         segment.data, segment.valid = snapshot.data, snapshot.valid
+        if HIDDEN_ORDINAL in snapshot.data:
+            segment.data = RowKeyColumns(segment.descriptor, snapshot.data, segment)
         segment._position_rule, segment._positions = snapshot._position_rule, snapshot._positions
         segment.alive, segment.n_dead = snapshot.alive, snapshot.n_dead
         segment.string_columns = string_columns
@@ -293,6 +300,10 @@ class Segment(SegmentData):
             bits = self.valid.get(column_id)
             words.append(descriptor.hold(None if bits is None else bits.packed, -(-capacity // 8)))
             words += describe_column(self.data[column_id], descriptor, capacity)
+        if self._position_rule is None and HIDDEN_ORDINAL in self.data:  # See `descriptor_indexes`.
+            assert self._positions is not None
+            words += [descriptor.hold(None, 0), *describe_column(self._positions, descriptor, capacity)]
+            words[N_COLUMNS] += 1
         descriptor.publish(words)
 
     def index(self, key_ids: tuple[int, ...]) -> None:

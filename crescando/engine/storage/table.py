@@ -31,6 +31,7 @@ from crescando.engine.statement.load_steps import REMOVALS, Begin, LoadWrite
 from crescando.engine.statement.partition import position_rule
 from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
+from crescando.engine.storage.row_key_columns import RowKeyTypes
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet
 from crescando.engine.storage.string_cleanup import WASTE
@@ -136,7 +137,7 @@ class ScanTable(SegmentSet):
         self.schema = schema
         types = {column.id: column.type for column in schema.columns}
         if not schema.primary_key:
-            types[HIDDEN_POSITION] = types[HIDDEN_ORDINAL] = DataType.INT64
+            types = RowKeyTypes(types | dict.fromkeys((HIDDEN_POSITION, HIDDEN_ORDINAL), DataType.INT64))
         dictionaries = {
             c.id: _dictionary_for(c.id, c.type, main) for c in schema.columns if c.type.is_textual
         }
@@ -424,7 +425,7 @@ class _FrozenTable(ScanTable):
     def __init__(self, live: ScanTable) -> None:
         # Not `super().__init__`, whose dictionaries and position rule would be built only to be replaced.
         vars(self).update(vars(live))
-        self.types, self.dictionaries = dict(live.types), dict(live.dictionaries)
+        self.types, self.dictionaries = type(live.types)(live.types), dict(live.dictionaries)
         self.segments, self.staged = [[] for _ in live.ranges], {}
         self.cleanup_sizes, self._is_shadow, self._compaction = {}, False, None
 

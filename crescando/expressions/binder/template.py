@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from crescando._slices import yielding_slices
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.row_keys import identifying_key
 from crescando.engine.statement.shape import (
     Aggregate,
     Assignment,
@@ -137,7 +138,7 @@ class BoundPlan:
 
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> BoundPlan:
     """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
-    row_key = tuple(map(schema.column, schema.declared_key)) or schema.columns
+    row_key = tuple(map(schema.column, identifying_key(schema))) or schema.columns
     return _bind(Binder(schema, values, row_key), template, schema, values)
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.outcome import WriteResult
 from crescando.engine import preparing
 from crescando.errors import (
     MemoryFullError,
@@ -25,6 +26,7 @@ from crescando.query.execute.plans import (
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
+from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 
@@ -54,20 +56,24 @@ class UpdateOrDelete(WritePlan):
     def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
         """See `WritePlan.run_with_results`. A list of very many constants is slower than a merge."""
         is_large = any(isinstance(x, Answer) and len(x) >= preparing.LARGE_ROWS for x in values.values())
-        is_repeatable = self.subqueries is not None and self.subqueries.only_read
-        if not (
-            is_large and is_repeatable and self.schema.declared_key and run.dispatcher.home is run.dispatcher
-        ):
+        if not (is_large and run.dispatcher.home is run.dispatcher):
             return super().run_with_results(run, params, values)
         with confirmed_errors():
-            return self._merged(run, params, values)
+            if (result := self.merged(run, params, has_alternative=True)) is not None:
+                return result
+            current = self.rebound(run, run.dispatcher.catalog())
+            return WritePlan.run_with_results(current, run, params, values)
 
-    def _merged(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
+    def merged(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult | None:
+        """Run the write as a merge, or return None if it needs a request, which must then be `rebound`."""
         from crescando.query.writes.joined import JoinedWrite
         from crescando.query.writes.merged import run_merged
 
-        joined = JoinedWrite(*self.rebound_write(run, run.dispatcher.catalog()))
-        # The list needs no room for staged rows, evaluates subqueries lazily, and can reject single rows.
+        context, write = self.rebound_write(run, run.dispatcher.catalog())
+        if not Subqueries(context, write).only_read:  # They would run a second time.
+            return None
+        joined = JoinedWrite(context, write)
+        # A request needs no room for staged rows, evaluates subqueries lazily, and can reject single rows.
         with suppress(
             UnmergeableError,
             MemoryFullError,
@@ -76,8 +82,8 @@ class UpdateOrDelete(WritePlan):
             RowsRejectedError,
             TypeMismatchError,
         ):
-            return run_merged(joined, run, params, True, is_serializable=False)
-        return WritePlan.run_with_results(self.rebound(run, run.dispatcher.catalog()), run, params, values)
+            return run_merged(joined, run, params, has_alternative, is_serializable=False)
+        return None
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

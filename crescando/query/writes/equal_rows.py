@@ -2,7 +2,7 @@
 
 Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
 there are any, it runs in a transaction, which numbers them; see `transactions.equal_rows`. A write that is
-too large for that remains one request, and logs a warning.
+too large for that is a merge or, where that is impossible, remains one request and logs a warning.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.equal_rows import OCCURRENCE
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import condition, conjunction, layout_of
+from crescando.transactions.merging.errors import confirmed_errors
 
 _log = get_logger(__name__)
 
@@ -104,10 +105,19 @@ class RandomChange(UpdateOrDelete):
             if found.n_rows <= COPIED_MAX or self._matches_few(run, write, seed):
                 with suppress(TransactionTooLargeError):
                     return self.run_in_transaction(run, values)
+        if not is_alone:
+            return self._send_with_shared_values(run, params, found.n_repeated)
+        with confirmed_errors():
+            if (result := self.merged(run, params, has_alternative=False)) is not None:
+                return result
+            current = self.rebound(run, run.dispatcher.catalog())
+            return current._send_with_shared_values(run, params, found.n_repeated)
+
+    def _send_with_shared_values(self, run: StatementRun, params: Any, n_repeated: int) -> Any:
         _log.warning(
             "%d rows of table %r share their random values with equal rows, because the write is too large "
             "to draw for each; add a primary key, or write in parts",
-            found.n_repeated,
+            n_repeated,
             self.schema.name,
         )
         return super().send(run, params)

@@ -37,6 +37,7 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingClauses
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.plan import Invocation, Query, Subquery, operands
+from crescando.query.logical.row_keys import keyed_change
 from crescando.query.logical.volatility import has_effect, uses_sequence
 from crescando.query.logical.writes import Change, Write, is_only_for_queries
 from crescando.query.writes.base import WritePlan
@@ -124,7 +125,7 @@ class JoinedWrite(WritePlan):
         if run.dispatcher.home is not run.dispatcher:
             return self._execute(run, params, CHANGED_MAX, has_own_transaction=False)
         small = partial(self._run_in_transaction, run, params)
-        if not self.can_merge:
+        if self._clauses.has_nested:  # A merge takes no row locks.
             return small(CHANGED_MAX)
         if not matches_many(self, run, params):
             with suppress(TransactionTooLargeError):
@@ -132,10 +133,11 @@ class JoinedWrite(WritePlan):
         with confirmed_errors():
             return merged_or(partial(self._run_merged, run, params), partial(small, CHANGED_MAX))
 
-    @property
-    def can_merge(self) -> bool:
-        """Whether staged rows can name the written ones, and the query takes no locks."""
-        return bool(self.schema.declared_key) and not self._clauses.has_nested
+    def keyed(self, run: StatementRun, catalog: Catalog) -> JoinedWrite:
+        """Return the write for a version of the catalog, with a query that can read the row key."""
+        context, change = self.rebound_write(run, catalog)
+        assert isinstance(change, Change)
+        return JoinedWrite(context, keyed_change(change))
 
     def _run_merged(self, run: StatementRun, params: Any, has_alternative: bool) -> WriteResult:
         is_serializable = not run.dispatcher.locking.is_default
@@ -197,9 +199,8 @@ class JoinedWrite(WritePlan):
             self.rebind(params, dispatcher.catalog())
         if len(answer) > n_rows_max:
             raise TransactionTooLargeError(
-                "in a transaction or without a primary key, a write with a join, a correlated subquery or a "
-                f"function plug-in can change at most {CHANGED_MAX:,} rows of table {self.schema.name!r}; "
-                "change them in parts"
+                "in a transaction, a write with a join, a correlated subquery or a function plug-in can "
+                f"change at most {CHANGED_MAX:,} rows of table {self.schema.name!r}; change them in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
         identity, new, foreign = self.input.rows(answer)

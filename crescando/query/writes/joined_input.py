@@ -9,9 +9,9 @@ RETURNING needs from another table::
 
     SELECT DISTINCT ON (items.id) items.id, o.price, o.seller FROM items JOIN offers o ON o.item = items.id
 
-A row is identified by its primary key or, without one, by all its columns that the statement reads. Only a
-volatile function can distinguish rows that agree in those. With one, the identity is the whole row and its
-number among equal rows; see `transactions.equal_rows`.
+A row is identified by its primary key or, in a merge, by its row key. Otherwise it is identified by all its
+columns that the statement reads. Only a volatile function can distinguish rows that agree in those. With one,
+the identity is the whole row and its number among equal rows; see `transactions.equal_rows`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.engine.statement.row_keys import identifying_key
 from crescando.engine.statement.shape import Column
 from crescando.errors import ReadFailedError
 from crescando.expressions.expression import Expr, Literal
@@ -74,7 +75,7 @@ class JoinedInput:
         fields = dict(zip(target.names, target.fields, strict=True))
         read = tuple(name for name, field in fields.items() if field in used) or (target.names[0],)
 
-        key, is_stable = target.schema.declared_key, not is_volatile(unidentified)
+        key, is_stable = identifying_key(target.schema), not is_volatile(unidentified)
         self.numbers_rows = not key and (draws_values or not is_stable)
         self.identity = target.schema.column_names if self.numbers_rows else key or read
         self.old_columns = self.identity if is_stable else tuple(dict.fromkeys(self.identity + read))

@@ -46,8 +46,6 @@ class MergePlan(WritePlan):
         if run.dispatcher.home is not run.dispatcher:
             return self._requests.execute(self, run, params, CHANGED_MAX)
         small = partial(self._run_in_transaction, run, params)
-        if not self.schema.declared_key:
-            return small(CHANGED_MAX)
         if not has_many_changes(self._parts, run, self.values(params)):
             with suppress(TransactionTooLargeError):
                 return small(merging.LARGE_ROWS)

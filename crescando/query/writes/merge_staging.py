@@ -21,6 +21,7 @@ from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
+from crescando.query.logical.row_keys import keyed_merge
 from crescando.query.logical.volatility import has_effect
 from crescando.query.writes.merge_input import ChangedRows, MergeInput
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
@@ -90,8 +91,9 @@ class _Staging:
     def stage(self) -> MergeResult:
         """Stage all pages of the query."""
         parts, target, values = self._parts, self._attempt.target, self._values
-        names = [x for x in parts.table.column_names if x in parts.needed or x in target.old_columns]
-        selected = MergeInput(parts.merge, names, parts.returning.foreign)
+        merge = keyed_merge(parts.merge)
+        names = [x for x in merge.target.names if x in parts.needed or x in target.old_columns]
+        selected = MergeInput(merge, names, parts.returning.foreign)
         result, changed = MergeResult(parts.returning, values), HashBag()
         for answer in query_pages(
             self._run, parts.context, selected.query, self._params, self._attempt.check

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Protocol, Self
+from typing import Any, Protocol
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import RowEvaluator
@@ -59,8 +59,8 @@ class QueriedWrite(Protocol):
     def constants_request(self, values: ParamValues) -> Request:
         """Return the write of all rows, with the assignments that need no query."""
 
-    def rebound(self, run: StatementRun, catalog: Catalog) -> Self:
-        """Return it for another version of the catalog."""
+    def keyed(self, run: StatementRun, catalog: Catalog) -> QueriedWrite:
+        """Return it for a version of the catalog, with a query that can read the row key."""
 
 
 class _RepeatedRowError(Exception):
@@ -237,7 +237,7 @@ def run_merged(
     statement = MergedStatement(write.schema, MergedChange(write, params).effects, sources, has_alternative)
 
     def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
-        merged = MergedChange(write.rebound(run, merge.change.backend.catalog()), params)
+        merged = MergedChange(write.keyed(run, merge.change.backend.catalog()), params)
         n_rows = sum(n for n, _ in merged.stage(run, merge, is_distinct=is_distinct))
         is_joined = write.change.source is not write.change.target
         if is_joined and not is_distinct and merge.target.has_repeats:

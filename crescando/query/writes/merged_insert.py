@@ -23,6 +23,7 @@ from crescando.client.integrity.checks import BoundCheck
 from crescando.client.integrity.key_changes import KeyChanges, columns_of, positions_in, without_nulls
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.statement.row_keys import identifying_key
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, with_columns
@@ -31,6 +32,7 @@ from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
+from crescando.query.logical.row_keys import keyed_change, keyed_scan
 from crescando.query.logical.writes import Assignment, Change, Insert, Write
 from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.merged import MergedChange, ReturnedRows, large_change, query_pages
@@ -156,7 +158,7 @@ class _BoundInsert:
             change = Change(
                 write.target, write.returning, write.location, Kind.UPDATE, joined, self._assignments()
             )
-            self._update = MergedChange(JoinedWrite(context, change), values)
+            self._update = MergedChange(JoinedWrite(context, keyed_change(change)), values)
             self._returned = self._update.returned
         self._numbers: list[I64] = []
         self._n_rows = 0
@@ -205,13 +207,9 @@ class _BoundInsert:
         source: plan.Operator = self._rows
         table, location, tests = self._table, self._write.location, []
         for item, key in enumerate(self._keys, _FIRST_ITEM + 1):
-            stored = plan.Scan(
-                [plan.Field(x, "", item) for x in table.column_names], table, table.column_names
-            )
-            required = [each.name for each in table.columns if not each.nullable]
-            witness = next(iter(required if isinstance(key, Unique) else key), None)
-            if witness is None:
-                raise UnmergeableError
+            fields = [plan.Field(x, "", item) for x in table.column_names]
+            stored = keyed_scan(plan.Scan(fields, table, table.column_names))
+            witness = identifying_key(stored.schema)[-1] if isinstance(key, Unique) else key[0]
             source = plan.Join(source, stored, "LEFT", self._matches(key, stored))
             tests.append(self._column(stored, witness).is_null())
         return walk.filtered(source, tests, location)

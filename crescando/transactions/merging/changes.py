@@ -17,6 +17,7 @@ from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.engine.statement.shape import Action, Assignment, Column, ColumnRef, Kind, MergeShape, Shape
 from crescando.engine.write_results import Rejection
 from crescando.errors import RowsRejectedError
@@ -56,16 +57,18 @@ class TableChanges:
             if key.table == table.name and key.on_update == "cascade"
         }
         self.identity_keys: dict[int, int] = {}
+        keyed = with_row_key(table) if self._effects.assigned or self._effects.deletes else table
+        self._key = identifying_key(keyed)
         # Keys are staged even where they do not change, so that an error can report their values.
-        staged = {*table.declared_key, *table.key_columns, *self._effects.assigned}
+        staged = {*self._key, *table.key_columns, *self._effects.assigned}
         staged = staged.union(*map(columns_of, self.keys)) if self._effects.assigned else staged
         self.staged: StagingTable = area.create(
-            table, table.column_names if self._inserts else staged, DataType.INT8
+            keyed, keyed.column_names if self._inserts else staged, DataType.INT8
         )
 
     def row_hashes(self, rows: Columns) -> Hashes:
-        """Return a hash of each row's declared key."""
-        return hashes_of([rows[name] for name in self.table.declared_key], self._seed)
+        """Return a hash of each row's `identifying_key`."""
+        return hashes_of([rows[name] for name in self._key], self._seed)
 
     @property
     def has_repeats(self) -> bool:
@@ -105,7 +108,7 @@ class TableChanges:
         return new
 
     def _only_key(self, rows: Columns) -> Columns:
-        return {name: rows[name] for name in (*self.table.declared_key, *self.table.key_columns)}
+        return {name: rows[name] for name in (*self._key, *self.table.key_columns)}
 
     def _verify(self, new: Columns, written: Collection[str], identified: Columns) -> None:
         table = self.table
@@ -147,10 +150,11 @@ class TableChanges:
 def rejection(
     table: TableSchema, shape: Shape | None, rows: Columns, is_bad: Mask, cause: Cause
 ) -> RowsRejectedError:
-    """Return the error for the smallest key among some rows."""
-    keys = Rows(rows).only(table.declared_key or table.column_names[:1]).keep(is_bad)
+    """Return the error for the smallest declared key, if any, among some rows."""
+    keys = Rows(rows).keep(is_bad).only(table.declared_key)
     listed = zip(*(each.to_list() for each in keys.columns.values()), strict=True)
-    smallest = min((Rejection(key, cause.message) for key in listed), key=rank_of)
-    error = rows_rejected(table, shape, 0, len(keys), key_of(table, smallest), cause.message)
+    rejections = (Rejection(key, cause.message) for key in listed)
+    smallest = min(rejections, key=rank_of, default=Rejection((), cause.message))
+    error = rows_rejected(table, shape, 0, int(is_bad.sum()), key_of(table, smallest), cause.message)
     error.applied = "no"
     return error

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique, columns_in
 from crescando.client.integrity.checks import row_condition
 from crescando.client.integrity.key_changes import columns_of
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.merging.errors import UnmergeableError
 
@@ -75,9 +76,6 @@ class Footprint:
             if isinstance(each, ForeignKey) and own.gains(each.columns)
         ]
         self.referenced = list(self._losing_links())
-        # Staged rows can name a stored one only by its key.
-        if not all(catalog[name].declared_key for name, x in self.effects.items() if x.assigned or x.deletes):
-            raise UnmergeableError
         if not all(each.key.table in catalog for each in self.referencing):
             raise UnmergeableError
 
@@ -139,10 +137,10 @@ class Footprint:
 
     def old_columns(self, name: str) -> tuple[str, ...]:
         """Return the columns that must be known of a row before it is updated or deleted."""
-        table, effects = self.catalog[name], self.effects[name]
+        table, effects = with_row_key(self.catalog[name]), self.effects[name]
         if self.moves_rows(name):
             return table.column_names
-        needed = {*table.declared_key, *table.key_columns}.union(*map(columns_of, self.keys(name)))
+        needed = {*identifying_key(table), *table.key_columns}.union(*map(columns_of, self.keys(name)))
         if effects.assigned:
             needed = needed.union(*(each.columns for each in self.checks(name)))
             needed = needed.union(*(columns_in(table.column(each).generated) for each in effects.assigned))

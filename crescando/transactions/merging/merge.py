@@ -30,6 +30,7 @@ from crescando.client.integrity.key_changes import Hashes, counts_after, positio
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.row_keys import with_row_key
 from crescando.engine.statement.shape import Kind, MergeShape
 from crescando.errors import (
     OUTDATED,
@@ -136,11 +137,14 @@ class Merge:
 
     @cached_property
     def _pinned(self) -> Pinned:
-        return self._pins.enter_context(self.change.pin(self._fenced))
+        pinned = self._pins.enter_context(self.change.pin(self._fenced))
+        pinned.ticket = replace(pinned.ticket, tables=tuple(map(with_row_key, pinned.ticket.tables)))
+        return pinned
 
     def stored(self, name: str) -> StoredRows:
-        """Return the rows of a fenced table."""
-        return StoredRows(self.change, self._pinned, self._fenced[name], self._fenced[name])
+        """Return the rows of a fenced table, with any row key."""
+        table = with_row_key(self._fenced[name])
+        return StoredRows(self.change, self._pinned, table, table)
 
     def complete(self) -> None:
         """Run the referential actions, and raise `ConstraintError` if the result violates a key."""

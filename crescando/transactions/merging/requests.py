@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import closing
 
+from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.column_rows import ColumnRows
@@ -17,6 +18,7 @@ from crescando.client.integrity.key_changes import Columns
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.values import merge_errors, to_column
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_keys import with_row_key
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Projection, Shape
 from crescando.engine.validate import columns_of, terms_of
 from crescando.engine.write_results import Count
@@ -52,7 +54,7 @@ def merge_request(change: LargeChange, write: Request, *, has_alternative: bool)
                 merge.target.delete(old)
             else:
                 new = merge.target.update(old, assigned_values(write, old, assigned))
-            n_rows += len(old[table.declared_key[0]])
+            n_rows += len(Rows(old))
             returned.append(_returned(write, old, new))
         return Count(FULL_RING, n_rows, 0, None, tuple(map(concatenate, zip(*returned, strict=True))))
 
@@ -65,7 +67,7 @@ def _names(table: TableSchema, column_ids: Collection[int]) -> set[str]:
 
 
 def _matching_rows(merge: Merge, write: Request, names: Collection[str]) -> Iterator[Columns]:
-    change, table = merge.change, merge.target.table
+    change, table = merge.change, with_row_key(merge.target.table)
     outputs = tuple(Projection(x.name, ColumnRef(x.id, x.type)) for x in table.columns if x.name in names)
     shape = Shape(Kind.READ, table.id, table.version, write.shape.where, outputs)
     if (snapshot := change.wait(take_snapshot(change.dispatcher))) is None:
@@ -81,8 +83,8 @@ def assigned_values(write: Request, old: Columns, names: Collection[str]) -> dic
     """Return what an update assigns to some columns, other than generated ones, or raise a row's error."""
     table = write.schema
     assert table is not None
-    n_rows, values = len(old[table.declared_key[0]]), {}
-    rows = ColumnRows({table.column(name).id: each for name, each in old.items()}, n_rows)
+    n_rows, keyed, values = len(Rows(old)), with_row_key(table), {}
+    rows = ColumnRows({keyed.column(name).id: each for name, each in old.items()}, n_rows)
     for assignment in write.shape.assignments:
         column, term = table.column_by_id(assignment.column), assignment.term
         if column is None or column.generated or column.name not in names:

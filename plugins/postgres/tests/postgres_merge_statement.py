@@ -1,11 +1,9 @@
-"""Generates MERGE statements on the tables of `postgres_merges`, and on one without a primary key.
+"""Generates MERGE statements on the tables of `postgres_merges`.
 
 As there, a statement has at most one kind of faulty row, so that its error does not depend on their order.
 """
 
 from postgres_merges import Scenario
-
-TABLES = "notes", "parts", "items", "groups", "bag"
 
 _KEYLESS_SOURCES = (
     "news AS s",
@@ -23,13 +21,6 @@ class MergeScenario(Scenario):
     def __init__(self, seed, *, has_additions):
         super().__init__(seed)
         self._has_additions = has_additions
-
-    def definitions(self):
-        yield from super().definitions()
-        yield "DROP TABLE IF EXISTS bag"
-        yield "CREATE TABLE bag (n int, m int DEFAULT 4, label varchar(8), price numeric(6, 2))"
-        yield """INSERT INTO bag SELECT nullif(i % 10, 7), nullif(i % 4, 0), nullif('b' || i % 2, 'b0')
-            FROM generate_series(1, 50) AS i"""
 
     def statement(self):
         while True:

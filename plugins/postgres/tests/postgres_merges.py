@@ -9,7 +9,7 @@ from random import Random
 
 N_ITEMS = 60
 
-TABLES = "notes", "parts", "items", "groups"
+TABLES = "notes", "parts", "items", "groups", "bag"
 
 _ACTIONS = "CASCADE", "CASCADE", "SET NULL", "NO ACTION", "SET DEFAULT"
 
@@ -26,7 +26,10 @@ _RETURNING = "", "", " RETURNING items.*", " RETURNING items.id, items.n * 2, up
 
 
 class Scenario:
-    """The definitions and rows of one seed, and any number of statements on them."""
+    """The definitions and rows of one seed, and any number of statements on them.
+
+    Some of its tables have no primary key. Those that no other references then have each row twice.
+    """
 
     def __init__(self, seed):
         self._random = random = Random(seed)
@@ -34,6 +37,7 @@ class Scenario:
         self._key = random.choice(["int", "bigint", "text"])
         self._has_unique_code = random.random() < 0.7
         self._has_unique_name = random.random() < 0.3
+        self._keyless = [(), ("notes", "items"), ("notes", "parts", "items", "groups")][seed % 3]
 
     def _as_key(self, number):
         return f"({number})::{self._key}"
@@ -47,29 +51,65 @@ class Scenario:
             actions = f"ON DELETE {random.choice(_ACTIONS)} ON UPDATE {random.choice(_ACTIONS)}"
             return f"REFERENCES {table} ({column}) {actions}"
 
+        def key_of(table):
+            return "UNIQUE" if table in self._keyless else "PRIMARY KEY"
+
         yield f"DROP TABLE IF EXISTS news, {', '.join(TABLES)} CASCADE"
-        yield "CREATE TABLE groups (id int PRIMARY KEY, label text)"
+        yield f"CREATE TABLE groups (id int {key_of('groups')}, label text)"
         yield f"""CREATE TABLE items (
-            id {key} PRIMARY KEY, code int {"UNIQUE" if self._has_unique_code else ""},
+            id {key} {key_of("items")}, code int {"UNIQUE" if self._has_unique_code else ""},
             n int NOT NULL DEFAULT 7 CHECK (n >= 0), twice bigint GENERATED ALWAYS AS (2 * n::bigint) STORED,
             price numeric(8, 2) DEFAULT 1.5, name varchar(30), grp int {references("groups")})"""
         if self._has_unique_name:
             yield "CREATE UNIQUE INDEX ON items (lower(name)) WHERE code > 10"
-        yield f"CREATE TABLE parts (id int PRIMARY KEY, item {key} DEFAULT '1' {references('items')})"
-        yield f"CREATE TABLE notes (id int PRIMARY KEY, part int {references('parts')}, body text)"
+        yield f"CREATE TABLE parts (id int {key_of('parts')}, item {key} DEFAULT '1' {references('items')})"
+        note_key, copies = ("", (0, 0, 1)) if "notes" in self._keyless else ("PRIMARY KEY", (0, 1))
+        yield f"CREATE TABLE notes (id int {note_key}, part int {references('parts')}, body text)"
+        yield "CREATE TABLE bag (n int, m int DEFAULT 4, label varchar(8), price numeric(6, 2))"
         yield f"CREATE TABLE news (id {key}, code int, n int, name text)"
         series = f"FROM generate_series(1, {N_ITEMS}) AS i"
         yield "INSERT INTO groups SELECT i, 'group ' || i FROM generate_series(0, 9) AS i"
         yield f"""INSERT INTO items (id, code, n, name, grp)
             SELECT {self._as_key("i")}, nullif(i, 5), i, 'Item ' || nullif(i, 9), nullif(i % 8, 3) {series}"""
         yield f"INSERT INTO parts SELECT i, {self._as_key('nullif(i / 2 + 1, 4)')} {series} WHERE i % 5 > 1"
-        yield "INSERT INTO notes SELECT 2 * id + i, id, 'note' FROM parts, generate_series(0, 1) AS i"
+        yield f"INSERT INTO notes SELECT 2 * id + i, id, 'note' FROM parts, unnest(ARRAY{list(copies)}) AS i"
+        yield """INSERT INTO bag SELECT nullif(i % 10, 7), nullif(i % 4, 0), nullif('b' || i % 2, 'b0')
+            FROM generate_series(1, 50) AS i"""
         yield f"""INSERT INTO news SELECT {self._as_key("2 * i")},
             nullif(2 * i, 8), i % 30, 'News ' || i {series}"""
 
     def statement(self):
         kinds = self._joined_update, self._update, self._delete, self._upsert, self._upsert, self._on_groups
-        return self._random.choice(kinds)()
+        return self._random.choice([*kinds, self._change_of_bag, self._change_of_bag])()
+
+    def _change_of_bag(self):
+        """Return a write to the table without any key, which has equal rows and NULL in every column."""
+        random = self._random
+        source, test = random.choice(
+            [
+                ("news", "news.n = bag.n"),
+                ("bag AS o", "o.m = bag.n AND o.label IS NULL"),
+                ("groups", "groups.id > bag.m + 5"),
+                ("groups, news", "groups.id = bag.m AND news.n = groups.id + bag.n"),
+                ("", "bag.n IN (SELECT n FROM news WHERE n % 3 > 0)"),
+                ("", "NOT EXISTS (SELECT FROM bag AS o WHERE o.n = bag.m + 6)"),
+                ("", "bag.m IS DISTINCT FROM 2"),
+            ]
+        )
+        returning = random.choice(["", " RETURNING bag.*", " RETURNING bag.m + 1"])
+        if random.random() < 0.2:
+            rare = f"bag.n = {random.randrange(10)}"
+            return f"DELETE FROM bag {source and f'USING {source}'} WHERE {test} AND {rare}{returning}"
+        assignments = random.choice(
+            [
+                "n = (bag.n + 3) % 10",
+                "m = DEFAULT, label = 'c' || bag.n",
+                "price = (SELECT count(*) FROM bag AS x WHERE x.n = bag.n) / 8.0",
+                "(m, label) = (SELECT min(id), 'least' FROM groups WHERE id >= bag.n)",
+                "price = 10 / (bag.n - 3)",
+            ]
+        )
+        return f"UPDATE bag SET {assignments} {source and f'FROM {source}'} WHERE {test}{returning}"
 
     def _assignments(self, other):
         """Return a SET list. `other` is an integer from another table."""

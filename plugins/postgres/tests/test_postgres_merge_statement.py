@@ -9,7 +9,8 @@ from unittest.mock import patch
 
 import psycopg
 import pytest
-from postgres_merge_statement import TABLES, MergeScenario
+from postgres_merge_statement import MergeScenario
+from postgres_merges import TABLES
 from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_merges import LAYOUTS, PATHS, outcome, placed  # noqa: F401
 

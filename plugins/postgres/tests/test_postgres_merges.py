@@ -8,15 +8,17 @@ from unittest.mock import patch
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
+from msgspec.structs import replace
 from postgres_merges import TABLES, Scenario
 from test_postgres_dialect import _connect, referee  # noqa: F401
 
 import crescando
 from crescando.client.integrity import key_changes
+from crescando.schema import HashPartition, RangePartition
 from crescando.transactions.merging.merge import Merge
+from tests import placements
 from tests.branches import all_large
-from tests.placements import PLACEMENTS, has_default_placement
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -25,6 +27,23 @@ N_SEEDS = int(os.environ.get("CRESCANDO_MERGE_SEEDS", scaled(1, 10)))
 """For each path and placement."""
 
 PATHS = {"small": nullcontext, "merged": all_large}
+
+
+def by_column(partition):
+    """Return a placement that partitions tables without a primary key by a second, integer column."""
+
+    def place(schema):
+        if schema.primary_key or len(schema.columns) < 2 or not schema.columns[1].type.is_integer:
+            return schema
+        return replace(schema, partition_key=schema.columns[1].name, partition=partition)
+
+    return place
+
+
+PLACEMENTS = placements.PLACEMENTS | {
+    "hash": by_column(HashPartition()),
+    "range": by_column(RangePartition(0, 9)),
+}
 LAYOUTS = "one", "three", *PLACEMENTS
 
 
@@ -35,7 +54,7 @@ def placed(request, monkeypatch):
 
     def placed_schema(schema):
         schema = prepared_schema(schema)
-        return PLACEMENTS[request.param](schema) if has_default_placement(schema) else schema
+        return PLACEMENTS[request.param](schema) if placements.has_default_placement(schema) else schema
 
     if request.param in PLACEMENTS:
         monkeypatch.setattr("crescando.query.ddl.create.prepared_schema", placed_schema)
@@ -68,6 +87,7 @@ def play(seed, ours, theirs):
             assert outcome(ours, query) == outcome(theirs, query), (seed, statement, query)
 
 
+@quick_cases("*-merged", "one-small", "three-small")
 @pytest.mark.parametrize("path", PATHS)
 def test_rows_counts_and_errors_are_equal(placed, referee, path, request):  # noqa: F811
     first = N_SEEDS * LAYOUTS.index(request.node.callspec.params["placed"])

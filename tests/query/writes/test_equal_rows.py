@@ -6,6 +6,7 @@ import pytest
 
 import crescando
 from crescando.query.writes import equal_rows
+from crescando.spec import ClusterSpec
 from crescando.transactions import overlay
 from tests.scale import quick_cover
 
@@ -45,11 +46,13 @@ def test_each_row_draws_for_itself(store, dialect, options):
     assert value(session, "SELECT count(DISTINCT x) FROM bag") == 600 - n_deleted
 
 
+@quick_cover
+@pytest.mark.parametrize("engine", ["scan", "kv"])
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize("limit", [(equal_rows, "COPIED_MAX"), (overlay, "CHANGED_MAX")])
-def test_a_write_that_is_too_large_to_number_succeeds_with_a_warning(dialect, limit, monkeypatch, caplog):
+def test_a_write_that_is_too_large_to_number_is_merged_or_warns(dialect, limit, engine, monkeypatch, caplog):
     monkeypatch.setattr(*limit, 500)
-    with crescando.open(dialect=dialect) as store:
+    with crescando.open(spec=ClusterSpec(engine=engine), dialect=dialect) as store:
         store.sql("CREATE TABLE bag (g int, x float8)")
         store.sql("INSERT INTO bag SELECT greatest(n, 200), 2 FROM generate_series(1, 700) n")
         store.sql("UPDATE bag SET x = 3 WHERE random() < 0.2")
@@ -58,7 +61,9 @@ def test_a_write_that_is_too_large_to_number_succeeds_with_a_warning(dialect, li
 
         assert store.sql("UPDATE bag SET x = random()").affected == 700
         assert value(store, "SELECT count(*) FROM bag WHERE x < 1") == 700
-        assert "200 rows of table 'bag' share their random values" in caplog.text
+        has_warned = "200 rows of table 'bag' share their random values" in caplog.text
+        assert has_warned == (engine == "kv")
+        assert has_warned or value(store, "SELECT count(DISTINCT x) FROM bag") == 700
 
 
 @pytest.mark.real_thresholds

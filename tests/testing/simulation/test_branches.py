@@ -35,6 +35,12 @@ MERGES = (
     f"""INSERT INTO t SELECT id, 0, '' FROM u
         ON CONFLICT (id) DO UPDATE SET n = (3 * t.n + ?) % {MODULUS}, trail = t.trail || ?""",
 )
+KEYED = "(id INT PRIMARY KEY, n INTEGER, trail TEXT)"
+KEYLESS = {
+    1: "(id INT UNIQUE, n INTEGER, trail TEXT)",
+    4: "(id INT UNIQUE, n INTEGER, trail TEXT) WITH (partition_key = 'id')",
+}
+"""The other definitions of the table, by the seed modulo 8."""
 
 
 @pytest.fixture(autouse=True)
@@ -49,6 +55,7 @@ class BranchRun(SessionRun):
         self._numbers, self._is_filled, self._is_ending = count(1), False, False
         # A merge makes writes to its rows wait, which leaves other branches less to catch up with.
         self._large_updates = [UPDATE, UPDATE, *MERGES] if seed % 4 < 2 else [UPDATE]
+        self._definition = KEYLESS.get(seed % 8, KEYED)
         self._keys, self._acknowledged = {}, set()
         self._inserted, self._deleted, self._deleted_below = set(), set(), 0
         for name in (
@@ -72,7 +79,7 @@ class BranchRun(SessionRun):
         while not self._is_ending:
             try:
                 if not self._is_filled:
-                    session.sql("CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, n INTEGER, trail TEXT)")
+                    session.sql(f"CREATE TABLE IF NOT EXISTS t {self._definition}")
                     rows = ", ".join(f"({key}, 0, '')" for key in range(N_ROWS))
                     session.sql(f"INSERT INTO t VALUES {rows} ON CONFLICT DO NOTHING")
                     session.sql("CREATE TABLE IF NOT EXISTS u (id INT PRIMARY KEY)")
@@ -115,7 +122,8 @@ class BranchRun(SessionRun):
             for key_range in config.owned_arcs(process):
                 columns = self.world.nodes[process].engine.export(table.id, key_range)
                 rows.update(zip(*(each.to_list() for each in columns), strict=True))
-                positions[process, key_range] = {position_of(table, key) for key in columns[0].to_list()}
+                keys = columns[0].to_list() if table.partition_key else ()  # Else positions are random.
+                positions[process, key_range] = {position_of(table, key) for key in keys}
         known = set().union(*positions.values())
         lacks = any(
             own != {x for x in known if low <= x <= high} for (_, (low, high)), own in positions.items()

@@ -13,6 +13,7 @@ import numpy as np
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.system_columns import KEY_ORDINAL, KEY_POSITION, ROW_KEY_IDS
 from crescando.engine.expressions.values import Value, merge_errors, normalise_zero
 from crescando.engine.scan.branches import staged_keys
 from crescando.engine.scan.branches.key_table import KeyTable
@@ -32,11 +33,15 @@ INSERTED_VALUES = 1 << 17
 
 
 class _MergeKeys(StagedKeys):
-    """A row loses its action if a second one changes, or inserts, the same key."""
+    """A row loses its action if a second one changes, or inserts, the same key.
+
+    Without a declared key, a change names its row by the row key, and an insert needs no lookup.
+    """
 
     def __init__(self, shape: MergeShape, source: ScanTable, table: ScanTable) -> None:
-        super().__init__(source, table)
+        super().__init__(source, table, (KEY_POSITION, KEY_ORDINAL) if KEY_POSITION in source.types else ())
         self._shape = shape
+        self._is_appended: Mask = np.zeros(self.n_rows, np.bool_)
         self.actions: Actions = np.zeros(self.n_rows + 1, np.int8)
         """The last is that of the row -1."""
         self._changes: KeyTable | None = None
@@ -47,6 +52,10 @@ class _MergeKeys(StagedKeys):
         self.actions[numbers] = action.data
         last = Action.INSERT if self._shape.inserts else Action.DELETE
         is_selected: Mask = action.known() & (action.data >= Action.UPDATE) & (action.data <= last)
+        if not self._table.schema.declared_key:
+            is_insert, live = is_selected & (action.data == Action.INSERT), block.live()
+            self._is_appended[numbers] = is_insert if live is None else is_insert & live
+            is_selected &= ~is_insert
         return is_selected
 
     def index(self) -> Iterator[None]:
@@ -64,6 +73,7 @@ class _MergeKeys(StagedKeys):
             ):
                 for repeated in table.add(is_added.nonzero()[0] + numbers.start) if table else ():
                     actions[repeated] = 0
+            actions[numbers][self._is_appended[numbers]] = Action.INSERT
             yield
 
     def find(self, segment: Segment, rows: I64 | slice) -> tuple[I64, Actions]:
@@ -83,7 +93,7 @@ class MergeBranch(StagedBranch[_MergeKeys]):
     def __init__(self, table: ScanTable, source: ScanTable, shape: MergeShape, *, is_prepared: bool) -> None:
         validate_merge(shape, table.schema, source.schema)
         self.source, self._merge = source, shape
-        self._staged_ids = [each.id for each in source.schema.columns if each.id != shape.action]
+        self._staged_ids = [x.id for x in source.schema.columns if x.id not in (shape.action, *ROW_KEY_IDS)]
         self._new_rows = table.without_rows()
         super().__init__(table, shape, is_prepared=is_prepared)
         source.n_branches += 1
@@ -111,7 +121,7 @@ class MergeBranch(StagedBranch[_MergeKeys]):
     def _take_in(self, keys: _MergeKeys) -> Iterator[None]:
         yield from keys.index()
         n_rows_max = staged_keys.STRING_STEP_ROWS if self._dictionaries else staged_keys.STEP_ROWS
-        n_rows_max = min(n_rows_max, max(INSERTED_VALUES // len(self._staged_ids), 1))
+        n_rows_max = min(n_rows_max, max(INSERTED_VALUES // max(len(self._staged_ids), 1), 1))
         for block, numbers in keys.blocks(n_rows_max) if self._merge.inserts else ():
             if len(rows := (keys.actions[numbers] == Action.INSERT).nonzero()[0]):
                 self._build(block, rows, self._new_rows)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,14 +32,16 @@ Actions = NDArray[np.int8]
 class StagedKeys(ABC):
     """The rows that `source` has now. Run `index` to its end before a lookup.
 
+    `key_ids` are the columns of the source that have the table's key, if their ids differ.
+
     Attributes
     ----------
     is_used : ndarray of bool
         The rows that take part in the merge.
     """
 
-    def __init__(self, source: SegmentSet, table: ScanTable) -> None:
-        self._source, self._table = source, table
+    def __init__(self, source: SegmentSet, table: ScanTable, key_ids: Sequence[int] = ()) -> None:
+        self._source, self._table, self._key_ids = source, table, key_ids or table.declared_ids
         self._state = self._current_state()
         self._segments = [each for each in source.all_segments() if each.n_rows]
         self._starts = np.cumsum([0, *(each.n_rows for each in self._segments)])
@@ -93,13 +95,13 @@ class StagedKeys(ABC):
         """Fill `is_used` and the words of the keys."""
         table, lows, highs = self._table, [], []
         foreign = {
-            x for x in table.declared_ids if self._source.dictionaries.get(x) is not table.dictionaries.get(x)
+            x for x in self._key_ids if self._source.dictionaries.get(x) is not table.dictionaries.get(x)
         }
         for block, numbers in self.blocks(STRING_STEP_ROWS if foreign else STEP_ROWS):
             is_used = self._select(block, numbers)
             if (live := block.live()) is not None:
                 is_used &= live
-            for words, column_id in zip(self._words, table.declared_ids, strict=False):
+            for words, column_id in zip(self._words, self._key_ids, strict=False):
                 key = block.column(column_id)
                 key = recode(localised(key), table.dictionaries[column_id]) if column_id in foreign else key
                 words[numbers] = key_words(key)

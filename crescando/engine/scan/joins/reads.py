@@ -18,6 +18,7 @@ from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.relations import JoinRefusedError, Lack, decode_copy
+from crescando.engine.statement.row_keys import with_row_key
 from crescando.engine.statement.shape import Column, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
@@ -33,9 +34,9 @@ class TableCopy:
     """Some columns of a whole table, which a client has read. Raises `StatementError` if they are invalid."""
 
     def __init__(self, schema: TableSchema, columns: Mapping[int, Column]) -> None:
-        self.schema, self.columns = schema, columns
+        self.schema, self.columns, self._readable = schema, columns, with_row_key(schema)
         for column, values in columns.items():
-            definition = schema.column_by_id(column)
+            definition = self._readable.column_by_id(column)
             if definition is None or definition.type is not values.type:
                 raise TypeMismatchError(f"a copy of table {schema.name!r} has an unknown column")
             validate_column(definition.name, values)
@@ -51,7 +52,7 @@ class TableCopy:
         return self._states[wanted]
 
     def _table(self, wanted: frozenset[int]) -> ScanTable:
-        columns = tuple(each for each in self.schema.columns if each.id in (wanted or self.columns))
+        columns = tuple(each for each in self._readable.columns if each.id in (wanted or self.columns))
         schema = TableSchema(self.schema.name, columns, "")
         table = ScanTable(schema, (FULL_RING,))
         zeros: I64 = np.zeros(self.n_rows, np.int64)

@@ -24,6 +24,7 @@ from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.operations import by_shape
+from crescando.engine.statement.row_keys import with_row_key
 from crescando.engine.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, ProcessId
@@ -46,7 +47,7 @@ def explain(
     from crescando.engine.scan.match.batch import BatchMatcher
     from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
 
-    names = {column.id: column.name for column in table.schema.columns}
+    names = {column.id: column.name for column in with_row_key(table.schema).columns}
     head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active()
     if plan.is_insert:
         return Explained(*head, 0, (AccessPath("key lookup for each input row", "key", 1.0),), kernel_set)

@@ -13,6 +13,7 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.columns.system_columns import descriptor_indexes
 from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.fallible import fallible_parts
@@ -70,7 +71,8 @@ class TableFilter:
     """
 
     def __init__(self, key: int, table: ScanTable, plan: ShapePlan | None) -> None:
-        self.key, self._columns = key, sorted(table.types)
+        self.key, self._indexes = key, descriptor_indexes(table.types)
+        self._columns = {index: column for column, index in self._indexes.items()}
         self._tests: list[Slots] = []
         self.ranges: list[RangeTest] = []
         self.residual: list[Term] = []
@@ -120,7 +122,7 @@ class TableFilter:
 
     def test(self, column: int, interval: Interval, *, is_alternative: bool = False) -> Slots:
         """Return the slots of a test."""
-        key, index = self.key, self._columns.index(column)
+        key, index = self.key, self._indexes[column]
 
         def bind(binding: Binding) -> tuple[int, ...]:
             low, high = interval(binding)
@@ -130,7 +132,7 @@ class TableFilter:
 
     def key_test(self, column: int, keys_of: Callable[[Binding], I64 | None]) -> Slots:
         """Return the slots of a test that drops the rows without one of some keys, if that seems to pay."""
-        key, index = self.key, self._columns.index(column)
+        key, index = self.key, self._indexes[column]
 
         def bind(binding: Binding) -> tuple[int, ...]:
             n_passing = self.estimate(binding)[1]

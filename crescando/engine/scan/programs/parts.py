@@ -12,6 +12,7 @@ import numpy as np
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.system_columns import descriptor_indexes
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels import program_format as ops
@@ -125,7 +126,7 @@ class StoredTable:
         self._names = {each.id: each.name for each in state.table.schema.columns}
         self.not_null: set[int] = set()
         self.layout = Slots(1, lambda binding: (binding.states[table].layout,))
-        self.indexes = {column: index for index, column in enumerate(sorted(state.table.types))}
+        self.indexes = descriptor_indexes(state.table.types)
         self._nullable = state.nullable
 
     def column(self, assembler: Assembler, column: int, kind: DataType, places: Linear) -> Operand:

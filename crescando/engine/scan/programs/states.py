@@ -109,7 +109,7 @@ class TableState(TableSnapshot):
                 self.nullable |= segment.valid.keys()
                 self.n_rows += segment.n_rows
         if not self.segments:
-            words += _null_segment(len(live.types))
+            words += _null_segment(len(live.types) + 1)  # The last can be the ring position.
         self._restricted: dict[Scope, int] = {}
         self._layout = np.array(words, np.int64)
         self.layout: int = kernels.selected(complete_layout)(self._layout)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, key_floats
+from crescando.engine.columns.system_columns import descriptor_indexes
 from crescando.engine.expressions.aggregate import States, accumulator_of, count_states
 from crescando.engine.kernels.comparing import float_keys
 from crescando.engine.kernels.program_columns import Layout
@@ -84,7 +85,7 @@ def _least(numbers: I64) -> list[int]:
 
 
 def _live_keys(state: TableState, column: ColumnRef, segment: int, zone: int) -> I64:
-    layout, index = Layout(state.layout), sorted(state.table.types).index(column.column)
+    layout, index = Layout(state.layout), descriptor_indexes(state.table.types)[column.column]
     rows = np.arange(zone * zones.ZONE_ROWS, min((zone + 1) * zones.ZONE_ROWS, layout.n_rows(segment)))
     places = (segment << ROW_BITS) + rows
     places = places[(layout.liveness(places) != 0) & (layout.validity(index, places) != 0)]

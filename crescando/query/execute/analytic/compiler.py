@@ -534,10 +534,10 @@ class QueryCompiler:
         schema = table.schema
         if table.is_served:
             self._session = self._context.session(table.session)
-        if (key := table_key(schema)) not in self._stored:
-            self._stored[key] = {name: self._column(name) for name in schema.column_names}
+        stored = self._stored.setdefault(key := table_key(schema), {})
+        stored.update({name: self._column(name) for name in schema.column_names if name not in stored})
         values = [
-            CompiledField.of(self._typing.of(field), self._stored[key][name])
+            CompiledField.of(self._typing.of(field), stored[name])
             for field, name in zip(table.fields, table.names, strict=True)
         ]
         return self._aliased(f"t{len(self._fragments) + list(self._stored).index(key)}", values, table.fields)

@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.catalog.names import DATABASE
-from crescando.client.bulk.pin import pin, read_pinned
+from crescando.client.bulk.pin import bind_read, pin, read_part
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.futures.waiting import Deadline
 from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.statement.row_keys import without_row_key
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
@@ -100,7 +101,7 @@ class TableExtract:
 
     def check(self, schema: TableSchema) -> None:
         """Raise `SchemaChanged` unless the table was read with the schema that the query assumes."""
-        if schema != self.schema:
+        if schema != without_row_key(self.schema):
             raise SchemaChanged
 
     def __str__(self) -> str:
@@ -146,11 +147,9 @@ class ExtractFetch:
             reservation, n_bytes = POOL.reservation(), 0
             for extract in self.extracts:
                 extract.check(pinned.ticket.schema(extract.schema.name))
-                pages = []
+                pages, request = [], bind_read(dispatcher, extract.schema, extract.columns, extract.where)
                 for part in pinned.parts(extract.schema.name, 1):
-                    for page in read_pinned(
-                        dispatcher, pinned.ticket, part, extract.columns, extract.where, (), self.left_s()
-                    ):
+                    for page in read_part(dispatcher, pinned.ticket, part, request, self.left_s()):
                         self.cancellation.check()
                         n_bytes += sum(map(column_bytes, page._columns))
                         reservation.grow(n_bytes, may_wait=False)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import cast
 
+from crescando.engine.statement.row_keys import has_row_key
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.expressions.parameters import with_values
 from crescando.query.execute.analytic.extracts import TableExtract
@@ -34,11 +35,13 @@ def used_columns(
     scans, used = walk.scans(root), {field for each in walk.queries(root) for field in used_fields(each)}
     if with_renamed:
         used.update(field for each in scans for field in each.fields[: each.n_aliases])
-    found, names = {}, dict[TableKey, set[str]]()
+    found, names = dict[TableKey, tuple[TableSchema, list[ColumnDef]]](), dict[TableKey, set[str]]()
     for scan in scans:
         own = names.setdefault(key := table_key(scan.schema), set())
         own.update(name for field, name in zip(scan.fields, scan.names, strict=True) if field in used)
-        found[key] = scan.schema, [each for each in scan.schema.columns if each.name in own]
+        # The target of a merge has the row key, which other scans of its table lack.
+        schema = found[key][0] if key in found and has_row_key(found[key][0]) else scan.schema
+        found[key] = schema, [each for each in schema.columns if each.name in own]
     return found
 
 

@@ -23,6 +23,7 @@ from crescando.engine.statement.relations import (
     Stored,
     can_be_keys,
 )
+from crescando.engine.statement.row_keys import has_row_key
 from crescando.engine.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.group_filters import bind_group_filter
@@ -171,7 +172,9 @@ class JoinTemplate:
 
     def __init__(self, query: JoinQuery, written: Sequence[TableSchema] = ()) -> None:
         self.query, self._is_capped = query, False
-        self.schemas = {x.source.id: x.source for x in query.all_tables if isinstance(x.source, TableSchema)}
+        stored = [each.source for each in query.all_tables if isinstance(each.source, TableSchema)]
+        # The target of a merge has the row key, which other scans of its table lack.
+        self.schemas = {each.id: each for each in (*stored, *filter(has_row_key, stored))}
         self._assumed = {each.id: each.version for each in written if each.id not in self.schemas}
         self._bound: dict[Hashable, BoundJoin] = {}
         self._gathers: bool | None = None
