@@ -27,14 +27,17 @@ class LoadRules:
         The foreign keys whose referenced values the load can remove or change.
     global_key : tuple of int
         The column ids of the table's, by which the client must match the rows.
+    replaces : bool
+        Whether the load replaces the rows that match a predicate, which must not change during its commit.
     """
 
     constraints: tuple[Constraint, ...]
     references: tuple[Reference, ...]
     global_key: tuple[int, ...] = ()
+    replaces: bool = False
 
     def __bool__(self) -> bool:
-        return bool(self.constraints or self.references or self.global_key)
+        return bool(self.constraints or self.references or self.global_key or self.replaces)
 
     @property
     def has_constraints(self) -> bool:
@@ -48,11 +51,13 @@ class LoadRules:
         return parents | {each.table for each in self.references}
 
 
-def load_rules(table: TableSchema, write: str, rule: str, columns: Collection[str]) -> LoadRules:
-    """Return the rules of a load that stages these columns."""
+def load_rules(
+    table: TableSchema, write: str, rule: str, columns: Collection[str], *, replaces: bool = False
+) -> LoadRules:
+    """Return the rules of a load that stages these columns; see also `LoadRules.replaces`."""
     key = tuple(table.column(name).id for name in table.global_key) if table.enforces_global_key else ()
-    if write == "overwrite":
-        return LoadRules(table.established, table.referenced_by, key)
+    if write == "overwrite" or replaces:
+        return LoadRules(table.established, table.referenced_by, key, replaces)
     if write == "delete":
         return LoadRules((), table.referenced_by, key)
     # The columns that can change in an existing row.

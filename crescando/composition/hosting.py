@@ -291,6 +291,7 @@ class Processes:
             take_work = core.take_work  # Its peers share the loop, so they cannot run during a cycle anyway.
         if isinstance(core, Storage):
             core.staging.removals_refusal = getattr(engine, "removals_refusal", "")
+            core.staging.deletion_refusal = getattr(engine, "deletion_refusal", "")
         scheduler = self._loop.scheduler
         pump = Pump(
             core,

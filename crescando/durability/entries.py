@@ -6,7 +6,9 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import msgspec
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from crescando.durability import format as stored
@@ -18,6 +20,7 @@ from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
     Commit,
+    Deletion,
     LoadRule,
     LoadStep,
     LoadWork,
@@ -195,13 +198,31 @@ def event_of(work: LoadWork) -> stored.LoadEvent:
             return stored.LoadEvent("begin", load, job, epoch, (), table, write.value, rule.value, columns)
         case Commit(load, job, epoch, winners):
             return stored.LoadEvent("commit", load, job, epoch, winners)
-        case Seal(load, job, epoch, winners):
-            return stored.LoadEvent("seal", load, job, epoch, winners)
-        case Publish(load, job, epoch):
-            return stored.LoadEvent("publish", load, job, epoch)
+        case Seal(load, job, epoch, winners, deletion):
+            return _with_deletion(stored.LoadEvent("seal", load, job, epoch, winners), deletion)
+        case Publish(load, job, epoch, deletion):
+            return _with_deletion(stored.LoadEvent("publish", load, job, epoch), deletion)
         case Abort(load):
             return stored.LoadEvent("abort", load)
     raise InvariantError("staged rows are logged as a chunk")
+
+
+def _with_deletion(event: stored.LoadEvent, deletion: Deletion | None) -> stored.LoadEvent:
+    if deletion is None:
+        return event
+    return replace(
+        event, deletion=statement_of(deletion.shape), constants=msgspec.msgpack.encode(deletion.parameters)
+    )
+
+
+def _deletion(event: stored.LoadEvent) -> Deletion | None:
+    if event.deletion is None:
+        return None
+    return Deletion(_shape(event.deletion), _constants(msgspec.msgpack.decode(event.constants)))
+
+
+def _constants(decoded: Iterable[Any]) -> tuple[Any, ...]:
+    return tuple(tuple(each) if isinstance(each, list) else each for each in decoded)
 
 
 def begin_of(event: stored.LoadEvent) -> Begin:
@@ -219,9 +240,9 @@ def step_of(event: stored.LoadEvent, position: int) -> LoadStep:
         case "commit":
             work = Commit(event.load, event.job, event.epoch, event.winners)
         case "seal":
-            work = Seal(event.load, event.job, event.epoch, event.winners)
+            work = Seal(event.load, event.job, event.epoch, event.winners, _deletion(event))
         case "publish":
-            work = Publish(event.load, event.job, event.epoch)
+            work = Publish(event.load, event.job, event.epoch, _deletion(event))
         case _:
             work = Abort(event.load)
     return LoadStep(position, REPLAYER, -1, (), work)
@@ -235,8 +256,7 @@ def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
         if at <= after:
             continue
         if isinstance(entry, stored.Write):
-            constants = tuple(tuple(each) if isinstance(each, list) else each for each in entry.constants)
-            parameters = constants or tuple(map(_column, entry.rows))
+            parameters = _constants(entry.constants) or tuple(map(_column, entry.rows))
             yield Operation(at, REPLAYER, at, shapes[entry.statement], parameters, (), entry.step)
         elif isinstance(entry, stored.Chunk):
             rows = EncodedRows.from_bytes(entry.encoded) if entry.encoded else tuple(map(_column, entry.rows))

@@ -377,7 +377,11 @@ class Chunk(Struct, frozen=True, array_like=True, tag=2):
 
 
 class LoadEvent(Struct, frozen=True, omit_defaults=True):
-    """The ``begin``, ``commit``, ``seal``, ``publish`` or ``abort`` of a bulk load."""
+    """The ``begin``, ``commit``, ``seal``, ``publish`` or ``abort`` of a bulk load.
+
+    `deletion` selects the rows that a seal or a publish replaces. Its `constants` are those of a `Write`, but
+    encoded in MessagePack, so that an event can be hashed.
+    """
 
     kind: str
     load: str
@@ -388,6 +392,8 @@ class LoadEvent(Struct, frozen=True, omit_defaults=True):
     write: str = ""
     rule: str = ""
     columns: tuple[int, ...] = ()
+    deletion: Statement | None = None
+    constants: bytes = b""
 
 
 class Change(Struct, frozen=True, array_like=True, tag=3):

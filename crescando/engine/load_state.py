@@ -6,7 +6,8 @@ same decision. Checks raise `LoadRefused`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import msgspec
 import numpy as np
@@ -34,7 +35,7 @@ from crescando.engine.statement.load_steps import (
     Stage,
 )
 from crescando.engine.statement.shape import Column
-from crescando.engine.validate import StaleShape, validate_load, validate_rows
+from crescando.engine.validate import StaleShape, validate_deletion, validate_load, validate_rows
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT
@@ -46,6 +47,17 @@ class LoadRefused(Exception):  # noqa: N818  # An expected outcome, not a bug.
     def __init__(self, kind: str, message: str) -> None:
         super().__init__(message)
         self.kind = kind
+
+
+@contextmanager
+def _refusing() -> Iterator[None]:
+    """Convert the errors of `engine.validate` to `LoadRefused`."""
+    try:
+        yield
+    except StaleShape as error:
+        raise LoadRefused("schema", str(error)) from error
+    except StatementError as error:
+        raise LoadRefused("invalid", str(error)) from error
 
 
 class LoadRegistry:
@@ -78,12 +90,8 @@ class LoadRegistry:
             )
         if schema is None:
             raise LoadRefused("schema", f"table {work.table} does not exist")
-        try:
+        with _refusing():
             validate_load(work, schema)
-        except StaleShape as error:
-            raise LoadRefused("schema", str(error)) from error
-        except StatementError as error:
-            raise LoadRefused("invalid", str(error)) from error
         self.loads[work.load] = OpenLoad(work, position)
 
     def check_uncommitted(self, job: str, epoch: int) -> None:
@@ -125,6 +133,9 @@ class LoadRegistry:
         begin = load.begin
         if begin.epoch != AT_COMMIT and (begin.job, begin.epoch) != (work.job, work.epoch):
             raise LoadRefused("invalid", f"load {work.load!r} belongs to another job or epoch")
+        if not isinstance(work, Commit) and work.deletion is not None:
+            with _refusing():
+                validate_deletion(work.deletion, schema)
         is_strict = begin.write is LoadWrite.INSERT and begin.rule is LoadRule.FAIL
         if isinstance(work, Publish):
             if load.sealed_at < 0:
@@ -168,12 +179,8 @@ def check_stage(work: Stage, begin: Begin, schema: TableSchema) -> None:
     columns = work.columns
     if isinstance(columns, EncodedRows):  # Only their types remain to be checked.
         columns = [Column(kind, np.zeros(0, PHYSICAL[kind])) for kind in columns.types]
-    try:
+    with _refusing():
         validate_rows(begin.columns, schema, tuple(columns))
-    except StaleShape as error:
-        raise LoadRefused("schema", str(error)) from error
-    except StatementError as error:
-        raise LoadRefused("invalid", str(error)) from error
 
 
 BAD_ATTEMPT = f"partition numbers must be from 0 to {PARTITION_MAX}, and attempts from 0 to {ATTEMPT_MAX}"

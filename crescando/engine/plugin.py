@@ -31,7 +31,7 @@ from crescando.engine.changes import Captured, ChangeCapture
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.staged_copies import StagedCopies, staged_in
 from crescando.engine.staged_pins import pin_copy, staged_schema
-from crescando.engine.statement.load_steps import Commit, LoadStep, Stage
+from crescando.engine.statement.load_steps import Commit, LoadStep, Stage, deletion_of
 from crescando.engine.statement.operations import Entry, is_join
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.shape import CopyShape, JoinShape, MergeShape, Operation, Shape
@@ -104,6 +104,10 @@ def _commits_removals(entry: Entry) -> bool:
     return isinstance(entry, LoadStep) and isinstance(entry.work, Commit) and entry.work.has_removals
 
 
+def _has_deletion(entry: Entry) -> bool:
+    return isinstance(entry, LoadStep) and deletion_of(entry.work) is not None
+
+
 class _PluginProxy:
     """Forwards calls to a plug-in's object and converts its exceptions to a `PluginError` that names it."""
 
@@ -152,6 +156,12 @@ class _EngineAdapter(_PluginProxy):
                 f"{plugin} lacks supports_global_keys, which a load needs to match rows by a primary key "
                 "without the partition key; use another engine, or partition the table by its primary key"
             )
+        self.deletion_refusal = ""
+        if not getattr(inner, "supports_replace_where", False):
+            self.deletion_refusal = (
+                f"{plugin} lacks supports_replace_where, which a load needs to replace the rows that match "
+                "a predicate; use another engine, or delete and insert them in a transaction"
+            )
 
     def _refusal(self, capability: str, use: str) -> str:
         return f"{self._plugin} lacks the {capability} capability, which {use} needs; use another engine"
@@ -168,6 +178,8 @@ class _EngineAdapter(_PluginProxy):
         if self.removals_refusal and any(map(_commits_removals, entries)):
             # Staging refuses such loads, so this is another engine's log. Skipping it would lose the load.
             raise PluginError(self.removals_refusal)
+        if self.deletion_refusal and any(map(_has_deletion, entries)):
+            raise PluginError(self.deletion_refusal)  # Likewise; the engine would keep the replaced rows.
         if any(isinstance(x, Operation) and type(x.shape) in (CopyShape, MergeShape) for x in entries):
             raise PluginError(SCAN_ENGINE_ONLY)  # The engine would take it for an update, and lose the rows.
         if self._copies is not None:

@@ -31,7 +31,7 @@ from crescando.engine.statement.functions import (
     is_assignable,
     result_type,
 )
-from crescando.engine.statement.load_steps import Begin, LoadWrite
+from crescando.engine.statement.load_steps import Begin, Deletion, LoadWrite
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.relations import NO_JOINS
 from crescando.engine.statement.row_keys import identifying_key, with_row_key
@@ -417,6 +417,15 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
             raise StatementError(
                 f"column {lacking[0]!r} of {name} is not nullable and must be supplied", sqlstate="23502"
             )
+
+
+def validate_deletion(deletion: Deletion, schema: TableSchema) -> None:
+    """Check the delete of a load that replaces some rows. The errors are those of `validate_shape`."""
+    shape = deletion.shape
+    if shape.kind is not Kind.DELETE or shape.where is None or shape.returning or shape.names:
+        raise StatementError("the rows that a load replaces must be selected by a predicate alone")
+    validate_shape(shape, schema)
+    validate_parameters(shape, schema, deletion.parameters)
 
 
 class _ShapeValidator:

@@ -251,6 +251,7 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
     `epoch` numbers the loads of a recurring job, so that a repeat is detected. `write` is a `LoadWrite`
     value, such as ``insert``, and `rule` a `LoadRule` value, which resolves key conflicts. `schema` is the
     definition at that version, and `fingerprint` is compared with that of a committed epoch; neither is sent.
+    `deletion` and `tested` are as in `BeginLoad`.
     """
 
     table: int
@@ -263,6 +264,8 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
     lease_ms: int
     schema: TableSchema | None = None
     fingerprint: Fingerprint | None = None
+    deletion: bytes = b""
+    tested: tuple[int, ...] = ()
 
 
 LOAD_REPEAT = "the job has committed this epoch, or a later one, before"

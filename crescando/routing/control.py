@@ -311,7 +311,7 @@ class DropChange(msgspec.Struct, frozen=True, array_like=True, tag="drop_change"
     """The sender of a transfer, if its receiver could not connect to it."""
 
 
-class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
+class BeginLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="begin_load"):
     """Begin an atomic load, whose staged rows are committed together or not at all.
 
     It has no effect if the job has committed this epoch or a later one. Otherwise it aborts the job's open
@@ -327,6 +327,9 @@ class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
         The write mode and the rule for duplicate keys; see `loads`.
     columns : tuple of int
         The ids of the staged columns.
+    deletion, tested : bytes, tuple of int
+        For an insert that replaces the rows that match a predicate: the encoded `load_steps.Deletion`, and
+        the ids of its columns.
     """
 
     table: int
@@ -337,6 +340,8 @@ class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
     rule: str
     columns: tuple[int, ...]
     lease_ms: int
+    deletion: bytes = b""
+    tested: tuple[int, ...] = ()
 
 
 class RenewLoad(msgspec.Struct, frozen=True, array_like=True, tag="renew_load"):

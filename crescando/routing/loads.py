@@ -22,6 +22,8 @@ update     New values for the given columns of existing keys.
 delete     The rows with these keys are removed.
 overwrite  They replace the table's contents.
 =========  ===============================================================================
+
+An insert with the rule ``fail`` can have a *deletion*, and then replaces the rows that match its predicate.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ from crescando.routing.control import (
     SealLoad,
     Winner,
 )
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, LoadId, ProcessId
 
 WRITES = ("insert", "upsert", "update", "delete", "overwrite")
@@ -85,6 +87,9 @@ WINNERS_MAX = 1 << 16
 
 LEASE_MS_MAX = 30 * 24 * 3_600_000
 
+DELETION_BYTES_MAX = 64 << 10
+"""Maximum size of a load's predicate with its values, which enlarge every copy of the Config."""
+
 _ENCODER = msgspec.msgpack.Encoder()
 
 _SENDERS: dict[type, str] = {ExpireLoad: "super", HaveLoad: "storage"}
@@ -92,7 +97,7 @@ _SENDERS: dict[type, str] = {ExpireLoad: "super", HaveLoad: "storage"}
 
 
 class Load(msgspec.Struct, frozen=True, array_like=True):
-    """An open load. The first fields are those of `BeginLoad`.
+    """An open load. The fields that are not described here are those of `BeginLoad`.
 
     Attributes
     ----------
@@ -118,6 +123,8 @@ class Load(msgspec.Struct, frozen=True, array_like=True):
     sealed: bytes = b""
     is_closed: bool = False
     have: tuple[tuple[ProcessId, bytes], ...] = ()
+    deletion: bytes = b""
+    tested: tuple[int, ...] = ()
 
     @property
     def is_sealed(self) -> bool:
@@ -240,6 +247,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if body.write != "insert" and not table.declared_key and body.write != "overwrite":
             raise Refusal(f"table {table.name!r} has no primary key to {body.write} by")
         _check_columns(body.columns, table)
+        _check_deletion(body, table)
         n_left = sum(not _is_superseded(load, body) for load in self.open)
         if n_left >= LOADS_MAX and not self.is_repeat(body.table, body.job, body.epoch):
             raise Refusal(f"{LOADS_MAX} loads are open; commit or abort some")
@@ -283,6 +291,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 load = Load(
                     at, body.table, body.job, body.epoch, body.write, body.rule, body.columns, body.lease_ms
                 )
+                load = msgspec.structs.replace(load, deletion=body.deletion, tested=body.tested)
                 others = (each for each in self.open if not _is_superseded(each, body))
                 return self._with_open(*others, load)
             case RenewLoad(load_id):
@@ -362,12 +371,14 @@ NO_LOADS = Loads()
 
 def _rules_of(load: Load, table: TableSchema) -> LoadRules:
     names = [column.name for column in table.columns if column.id in load.columns]
-    return load_rules(table, load.write, load.rule, names)
+    return load_rules(table, load.write, load.rule, names, replaces=bool(load.deletion))
 
 
 def _survives(load: Load, old: TableSchema, new: TableSchema) -> bool:
     """Return whether a load can continue after its table's definition has changed from `old` to `new`."""
     if not all(map(new.column_by_id, load.columns)):
+        return False
+    if _types(old, load.tested) != _types(new, load.tested):
         return False
     rules = _rules_of(load, old)
     if rules != _rules_of(load, new):
@@ -381,6 +392,10 @@ def _survives(load: Load, old: TableSchema, new: TableSchema) -> bool:
     if rules and load.is_sealed and old.locked_by != new.locked_by:
         return False
     return load.write == "delete" or (_defaults(old) == _defaults(new) and _required(new) <= _required(old))
+
+
+def _types(table: TableSchema, columns: tuple[int, ...]) -> dict[int, DataType]:
+    return {each.id: each.type for each in table.columns if each.id in columns}
 
 
 def _is_renamed(column: ColumnDef, table: TableSchema) -> bool:
@@ -405,7 +420,7 @@ def _check_lock(lock: int | None, load: Load, table: TableSchema, tables: tuple[
     Locking and unlocking change a table's version, so `lock` is a fencing token. Unlike the sender's name, it
     proves that the lock was held throughout, and by this commit rather than another thread of the process.
     """
-    if not lock and not table.has_rules:
+    if not (lock or table.has_rules or load.deletion):
         return
     if lock is None and table.locked_by is None:
         raise Refusal(f"table {table.name!r} has constraints or defaults; upgrade the client to load it")
@@ -447,6 +462,18 @@ def _is_attempt(partition: int, attempt: int) -> bool:
 def digest_of(attempts: Iterable[tuple[int, int]]) -> bytes:
     """Return the digest of (partition, attempt) pairs, which must be sorted by partition."""
     return hashlib.blake2b(_ENCODER.encode(list(attempts)), digest_size=16).digest()
+
+
+def _check_deletion(body: BeginLoad, table: TableSchema) -> None:
+    if body.deletion and (body.write, body.rule) != ("insert", "fail"):
+        raise Refusal("only an insert with the rule 'fail' can replace the rows that match a predicate")
+    if len(body.deletion) > DELETION_BYTES_MAX:
+        raise Refusal(
+            f"replace_where of table {table.name!r} exceeds {DELETION_BYTES_MAX >> 10} KiB with its values; "
+            "use a range instead of a list, or split the load"
+        )
+    if body.tested:
+        _check_columns(body.tested, table)
 
 
 def _check_columns(columns: tuple[int, ...], table: TableSchema) -> None:

@@ -75,6 +75,9 @@ class KvEngine(OldEngineMethods):
     supports_global_keys = True
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
 
+    supports_replace_where = True
+    """Whether its loads apply a ``Deletion``."""
+
     def __init__(self, store: RowStore | None = None) -> None:
         from crescando.engine.kv.loads import KvLoads
         from crescando.engine.kv.pinned import KvVersion

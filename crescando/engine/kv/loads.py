@@ -30,6 +30,7 @@ from crescando.engine.statement.load_steps import (
     REMOVALS,
     Begin,
     Commit,
+    Deletion,
     LoadCount,
     LoadRule,
     LoadWork,
@@ -141,6 +142,12 @@ class _KvStepCounts(StepCounts):
             _, cause, key = min(failures, key=lambda failure: failure[:2])
             rejected[cell] = len(failures), Rejection(key, cause.message)
         return rejected
+
+
+def _replaced_rows(table: KvTable, deletion: Deletion | None) -> list[KvRow]:
+    if deletion is None or deletion.shape.where is None:
+        return []
+    return table.rows_where(deletion.shape.where, deletion.parameters)
 
 
 class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
@@ -262,6 +269,10 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
         table, staged = self._tables[begin.table], self._staged[begin.load]
         if isinstance(work, Commit):
             staged.drop_losers(work.winners)
+        else:
+            for row in _replaced_rows(table, work.deletion):
+                table.remove(row.key)
+                counts.add(LoadCount.DELETED, self._range_index_of((0, 0, row.position)))
         # The load's own reservations must not reject its rows.
         staged.is_sealed = False
         self._update_reservations()
@@ -301,6 +312,7 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
     def _seal(self, begin: Begin, work: Seal, counts: _KvStepCounts) -> None:
         table, staged = self._tables[begin.table], self._staged[begin.load]
         staged.drop_losers(work.winners)
+        replaced = {hashable_key(row.key) for row in _replaced_rows(table, work.deletion)}
         seen: set[Key] = set()
         kept: list[_RowId] = []
         for row_id in sorted(staged.rows):
@@ -314,7 +326,8 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
                     )
                     continue
                 seen.add(hashable)
-                cause = Cause.DUPLICATE_KEY if table.get(key) is not None else None
+                is_stored = table.get(key) is not None and hashable not in replaced
+                cause = Cause.DUPLICATE_KEY if is_stored else None
                 if cause is None and hashable in table.reserved:
                     cause = Cause.RESERVED_KEY
                 if cause is not None:

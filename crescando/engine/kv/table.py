@@ -26,7 +26,7 @@ from crescando.engine.scalar.terms import Compiled, cast_for_column, compile_ter
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.partition import carries_positions, row_positions
 from crescando.engine.statement.ranges import key_constant, number_of
-from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape
+from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape, Term
 from crescando.engine.write_batches import STEP_ROWS
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import InvariantError
@@ -273,6 +273,11 @@ class KvTable:
         test = compile_term(where, self._column_index, operation.parameters)
         tested = ((row, test(row.values)) for row in self._candidates(plan, operation))
         return [(row, truth) for row, truth in tested if truth is True or type(truth) is Cause]
+
+    def rows_where(self, where: Term, parameters: tuple[Any, ...]) -> list[KvRow]:
+        """Return the rows on which a predicate is TRUE."""
+        test = compile_term(where, self._column_index, parameters)
+        return [row for row in self._scan() if test(row.values) is True]
 
     def declared_key(self, row: KvRow) -> Key:
         """Return a row's global key, if the table has one, or else the key under which it is stored."""

@@ -76,7 +76,7 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.splitting import LargeWritesFound, split
-from crescando.engine.statement.load_steps import Begin, Commit, LoadStep, Stage
+from crescando.engine.statement.load_steps import Begin, Commit, LoadStep, Stage, deletion_of
 from crescando.engine.statement.operations import (
     DataEntry,
     Entry,
@@ -184,6 +184,9 @@ class ScanEngine(OldEngineMethods):
 
     supports_global_keys = True
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
+
+    supports_replace_where = True
+    """Whether its loads apply a ``Deletion``."""
 
     def __init__(
         self, block_rows: int | None = None, workers: Workers = SERIAL, long_rows: int = LONG_ROWS
@@ -862,6 +865,8 @@ class ScanEngine(OldEngineMethods):
                     yield plain, load_outcomes
                     plain, load_outcomes = [], []
                 self._generations.close_all()
+            if deletion_of(entry.work) is not None:
+                self.use_branches()
             load_outcomes.append((entry, self._loads.execute(entry)))
         if plain or load_outcomes:
             yield plain, load_outcomes
@@ -890,7 +895,7 @@ class ScanEngine(OldEngineMethods):
         builder = ResultBuilder(map(_SENDER, chain(operations, map(_FIRST, load_outcomes))))
         for step, outcome in load_outcomes:
             builder.add_load_step(step.sender, outcome)
-            if isinstance(step, LoadStep) and isinstance(step.work, Commit):
+            if isinstance(step, LoadStep) and (isinstance(step.work, Commit) or deletion_of(step.work)):
                 self._survey.expire_samples()
         rest, n_operations, n_dirty = self._key_executor.execute(
             operations, self._tables, builder, self._captured

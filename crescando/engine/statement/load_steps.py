@@ -4,7 +4,8 @@
 2. `Stage` adds chunks, from any number of partitions and attempts, in any order. A *partition* is one
    writer's share of the input, and an *attempt* is one try at writing it.
 3. `Commit` names the winning attempts and applies their rows. An insert that must fail on a duplicate key
-   uses `Seal` and then `Publish` instead. Until then, `Abort` discards the load.
+   uses `Seal` and then `Publish` instead. Until then, `Abort` discards the load. Those two steps can carry
+   a `Deletion`, so that the load replaces the rows that match a predicate.
 
 Invariants:
 
@@ -18,10 +19,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, IntEnum
+from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Shape, decode_parameters, encode_parameters
 from crescando.types import ProcessId, Scope
 
 NO_EPOCH = -1
@@ -87,6 +89,30 @@ class LoadRule(Enum):
     """Replace the existing row; columns that are not supplied become NULL."""
 
 
+class Deletion(msgspec.Struct, frozen=True, array_like=True):
+    """The delete that selects the stored rows which a load replaces.
+
+    It keeps a row on which its predicate fails, since a step cannot be refused because of stored rows.
+    """
+
+    shape: Shape
+    parameters: tuple[Any, ...]
+
+    def encode(self) -> bytes:
+        """Return the form in which tickets and the Config hold it."""
+        return msgspec.msgpack.encode((self.shape.encode(), encode_parameters(self.shape, self.parameters)))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Deletion:
+        """Decode the result of `encode`, or raise `ValueError`."""
+        try:
+            encoded, parameters = msgspec.msgpack.decode(data, type=tuple[bytes, bytes])
+            shape = Shape.decode(encoded)
+            return cls(shape, decode_parameters(shape, parameters))
+        except (msgspec.MsgspecError, TypeError, IndexError, RecursionError) as error:
+            raise ValueError(f"the predicate of a load is malformed: {error}") from error
+
+
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag="load-begin"):
     """Open a load.
 
@@ -150,26 +176,31 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag="load-commit"):
         return any(partition == REMOVALS for partition, _ in self.winners)
 
 
-class Seal(msgspec.Struct, frozen=True, array_like=True, tag="load-seal"):
+class Seal(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="load-seal"):
     """Reserve the keys of the winning attempts, discard other attempts and report conflicts.
 
     A row is rejected if its key is in the table, earlier in the load, or reserved by another load. Other
     writes cannot insert a reserved key until the load ends. A repeated seal changes nothing and reports the
-    reserved rows again. The fields are those of `Commit`.
+    reserved rows again. The first fields are those of `Commit`.
+
+    The rows that `deletion` matches do not count as being in the table. The table must then be locked until
+    the load ends, so that they still match at the `Publish`.
     """
 
     load: str
     job: str
     epoch: int
     winners: tuple[tuple[int, int], ...]
+    deletion: Deletion | None = None
 
 
-class Publish(msgspec.Struct, frozen=True, array_like=True, tag="load-publish"):
-    """Apply the rows of a sealed load and close it. The fields are as in `Commit`."""
+class Publish(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="load-publish"):
+    """Execute the `deletion` of a sealed load, apply its rows and close it. The fields are as in `Seal`."""
 
     load: str
     job: str
     epoch: int
+    deletion: Deletion | None = None
 
 
 class Abort(msgspec.Struct, frozen=True, array_like=True, tag="load-abort"):
@@ -179,6 +210,11 @@ class Abort(msgspec.Struct, frozen=True, array_like=True, tag="load-abort"):
 
 
 LoadWork = Begin | Stage | Commit | Seal | Publish | Abort
+
+
+def deletion_of(work: LoadWork) -> Deletion | None:
+    """Return the deletion that a step carries, if any."""
+    return work.deletion if isinstance(work, Seal | Publish) else None
 
 
 class LoadStep(msgspec.Struct, frozen=True, gc=False):
@@ -206,8 +242,8 @@ class LoadCount(IntEnum):
     """The row counts that a load step reports, used as the `step` values of its `Written`.
 
     A commit or publish reports `INSERTED` to `MISSING`, which add up to the staged rows, except that
-    `OVERWRITE` also counts the old rows as `DELETED`. A seal reports `RESERVED`, `CLASHING` and `DUPLICATE`.
-    Other steps report one count.
+    `OVERWRITE` and a `Deletion` also count the old rows as `DELETED`. A seal reports `RESERVED`, `CLASHING`
+    and `DUPLICATE`. Other steps report one count.
     """
 
     STAGED = 0

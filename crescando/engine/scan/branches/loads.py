@@ -6,7 +6,7 @@ The outcome equals applying the rows one at a time in partition, chunk and row o
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 import numpy as np
@@ -139,11 +139,14 @@ class LoadBranch(StagedBranch[_LoadKeys]):
         action = Action.UPDATE if self._updates else 0 if self._keeps else Action.DELETE
         return _LoadKeys(self.staged, self.table, self.winners, action, chooses_first=self._keeps)
 
-    def _existing(self, drafts: list[StagedDraft]) -> Mask:
-        """Return, by group, whether a stored row has its key."""
+    def _existing(self, drafts: list[StagedDraft], replaced: Mapping[Segment, Mask]) -> Mask:
+        """Return, by group, whether a stored row that is not `replaced` has its key."""
         exists = np.zeros(self.keys.n_rows, np.bool_)
-        for staged in (each.staged[: each.n_seen] for each in drafts):
-            exists[self.keys.group_of(staged[staged > 0].astype(np.int64) - 1)] = True
+        for draft in drafts:
+            is_found = (staged := draft.staged[: draft.n_seen]) > 0
+            if draft.segment in replaced:
+                is_found &= ~replaced[draft.segment]
+            exists[self.keys.group_of(staged[is_found].astype(np.int64) - 1)] = True
         return exists
 
     def _causes(self, exists: Mask) -> Errors:
@@ -159,9 +162,9 @@ class LoadBranch(StagedBranch[_LoadKeys]):
             keys = [block.take(each, bad) for each in self.table.declared_ids]
             counts.reject(count, np.full(len(bad), block.segment.range_index), keys, causes[bad])
 
-    def seal(self, counts: ScanStepCounts) -> None:
-        """Reject and drop the rows that conflict, and close the branch."""
-        exists, keys = self._existing(self._finish()), self.keys
+    def seal(self, counts: ScanStepCounts, replaced: Mapping[Segment, Mask]) -> None:
+        """Reject and drop the rows that conflict, unless with `replaced` rows, and close the branch."""
+        exists, keys = self._existing(self._finish(), replaced), self.keys
         causes = self._causes(exists) + exists * np.uint8(Cause.DUPLICATE_KEY)
         for block, numbers in keys.blocks(keys.n_rows or 1):
             is_chosen = keys.is_used[numbers] & keys.is_chosen(numbers)
@@ -175,7 +178,7 @@ class LoadBranch(StagedBranch[_LoadKeys]):
     def commit(self, counts: ScanStepCounts) -> None:
         """Update or delete the stored rows, leave only the new ones staged, and close the branch."""
         drafts, keys, write = self._finish(), self.keys, self._write
-        exists, may_insert = self._existing(drafts), write not in (LoadWrite.UPDATE, LoadWrite.DELETE)
+        exists, may_insert = self._existing(drafts, {}), write not in (LoadWrite.UPDATE, LoadWrite.DELETE)
         causes = self._causes(exists)
         if any(
             not each.nullable and each.id not in self.staged.begin.columns

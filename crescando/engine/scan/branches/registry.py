@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.engine import preparing
+from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import ShapePlan
@@ -26,9 +27,10 @@ from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.writer import WriteTally
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, LoadWrite
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, Deletion, LoadWrite
 from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Parameter, Shape, encode_parameters
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.validate import StaleShape, columns_of, validate_parameters
 from crescando.errors import StatementError
@@ -158,6 +160,19 @@ class ScanBranches:
             ):
                 return each
         return None
+
+    def replaced_rows(self, deletion: Deletion, *, is_final: bool) -> dict[Segment, Mask]:
+        """Return the rows that a valid deletion matches. Its prepared branch stays open unless `is_final`."""
+        shape, parameters = deletion.shape, deletion.parameters
+        prepared = (x for x in self._usable() if x.shape == shape and _has_parameters(x.write, parameters))
+        if (branch := next(prepared, None)) is None:
+            table, bound = self._tables[shape.table], self._bound(Statement(shape, parameters), Kind.DELETE)
+            assert bound is not None
+            branch, is_final = WriteBranch(table, bound, None, shape, table), True
+        rows = branch.applied_rows()
+        if is_final:
+            branch.close()
+        return rows
 
     def fill_copy(
         self, shape: CopyShape, members: OperationArrays, main: ScanTable | None, builder: ResultBuilder

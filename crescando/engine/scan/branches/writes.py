@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Selection
 from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.branches.branch import Branch
@@ -95,6 +95,10 @@ class WriteBranch(Branch):
                     return None
                 n_rows += len(rows)
         return n_rows
+
+    def applied_rows(self) -> dict[Segment, Mask]:
+        """Return the rows of each segment that the write would change now."""
+        return {each.segment: each.is_applied[: each.n_seen] for each in self._catch_up()}
 
     def commit(self, report: WriteReport) -> int:
         """Apply the write to the table and close the branch; return the number of changed rows."""

@@ -8,15 +8,17 @@ segments of new rows are then attached to the table without copying.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
 from crescando.engine.load_state import pack_attempt
 from crescando.engine.scan.branches.load_counts import ScanStepCounts
 from crescando.engine.statement.load_steps import REMOVALS, LoadCount, LoadWrite
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable, StagedRows
 
 if TYPE_CHECKING:
@@ -63,19 +65,26 @@ def seal(
     staged: StagedRows,
     winners: Winners,
     prepared: LoadBranch | None,
+    replaced: Mapping[Segment, Mask],
     counts: ScanStepCounts,
 ) -> None:
     """Reserve the staged keys against other inserts; reject and drop the rows that conflict."""
     if not table.schema.primary_key:
         drop_losers(staged, winners)
     elif (branch := _branch_for(table, staged, winners, prepared)) is not None:
-        branch.seal(counts)
+        branch.seal(counts, replaced)
     staged.is_sealed = True
     counts.add_segments(LoadCount.RESERVED, staged)
 
 
-def publish(table: ScanTable, staged: StagedRows, counts: ScanStepCounts) -> None:
-    """Make the rows of a sealed load visible. Their keys are reserved, so none can conflict."""
+def publish(
+    table: ScanTable, staged: StagedRows, replaced: Mapping[Segment, Mask], counts: ScanStepCounts
+) -> None:
+    """Delete the `replaced` rows, and make those of a sealed load visible. Their keys are reserved."""
+    for segment, is_replaced in replaced.items():
+        if is_replaced.any():
+            counts.add_marked(segment.range_index, LoadCount.DELETED, is_replaced)
+            segment.delete_where(is_replaced)
     counts.add_segments(LoadCount.INSERTED, staged)
     _attach(table, staged)
 

@@ -13,7 +13,7 @@ import numpy as np
 
 from crescando.engine.columns.encoded import ColumnData
 from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.system_columns import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
@@ -40,6 +40,7 @@ from crescando.engine.statement.owned_ranges import containing
 from crescando.engine.statement.partition import U64, row_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.key_search import index_ahead
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import (
     ScanTable,
     StagedRows,
@@ -80,7 +81,14 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     def _seal(self, begin: Begin, work: Seal, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
         staged = table.staged[begin.load]
-        seal(table, staged, work.winners, self._prepared(staged, work.winners), counts)
+        replaced = self._replaced(work) if table.schema.primary_key else {}
+        seal(table, staged, work.winners, self._prepared(staged, work.winners), replaced, counts)
+
+    def _replaced(self, work: Seal | Publish) -> dict[Segment, Mask]:
+        if work.deletion is None:
+            return {}
+        assert self.branches is not None
+        return self.branches.replaced_rows(work.deletion, is_final=isinstance(work, Publish))
 
     def _prepared(self, staged: StagedRows, winners: Winners) -> LoadBranch | None:
         return None if self.branches is None else self.branches.load_branch(staged, winners)
@@ -90,7 +98,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         staged = table.staged[begin.load]
         n_rows_max = table.n_rows + staged.n_stored
         if isinstance(work, Publish):
-            publish(table, staged, counts)
+            publish(table, staged, self._replaced(work), counts)
         else:
             commit(table, staged, work.winners, self._prepared(staged, work.winners), counts)
         del table.staged[begin.load]

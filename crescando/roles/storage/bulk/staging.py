@@ -29,6 +29,7 @@ from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
     Commit,
+    Deletion,
     LoadRule,
     LoadStep,
     LoadWork,
@@ -176,6 +177,8 @@ class LoadStaging:
         """Whether so many staged rows await a checkpoint that new chunks are refused, as backpressure."""
         self.removals_refusal = ""
         """Why the engine cannot match rows by a global key, or an empty string."""
+        self.deletion_refusal = ""
+        """Why it cannot replace the rows that match a predicate, or an empty string."""
 
     @property
     def n_bytes(self) -> int:
@@ -375,6 +378,8 @@ class LoadStaging:
             return Failed(number, at, scope, "load", (), f"{LOAD_GONE}: {chunk.load}")
         if self.removals_refusal and self._needs_removals(load, chunk):
             return Failed(number, at, scope, "invalid", (), self.removals_refusal)
+        if self.deletion_refusal and load.deletion:
+            return Failed(number, at, scope, "invalid", (), self.deletion_refusal)
         order = _OrderedChunk(chunk, sender, number, at, scope)
         buffered = self._buffered.get(chunk.digest)
         if buffered is not None:
@@ -525,6 +530,8 @@ class LoadStaging:
         if self.removals_refusal and any(partition == REMOVALS for partition, _ in request.attempts):
             # Without this process's confirmation, the routers refuse the commit, so no replica applies it.
             return StagingReply(request.request, 0, refusal=self.removals_refusal)
+        if self.deletion_refusal and load.deletion:
+            return StagingReply(request.request, 0, refusal=self.deletion_refusal)
         chosen = frozenset(request.attempts)
         missing = [
             each
@@ -597,6 +604,10 @@ def work_of(order: LoadOrder) -> LoadWork:
     winners = tuple(
         (each.partition, each.attempt) for each in order.winners if each.n_rows or each.partition == REMOVALS
     )
+    try:
+        deletion = Deletion.decode(load.deletion) if load.deletion else None
+    except ValueError:
+        return Abort(name)  # The engine then never opens the load, and refuses its chunks.
     match order.kind:
         case "begin":
             write, rule = LoadWrite(load.write), LoadRule(load.rule)
@@ -604,9 +615,9 @@ def work_of(order: LoadOrder) -> LoadWork:
         case "commit":
             return Commit(name, job_of(load), load.epoch, winners)
         case "seal":
-            return Seal(name, job_of(load), load.epoch, winners)
+            return Seal(name, job_of(load), load.epoch, winners, deletion)
         case "publish":
-            return Publish(name, job_of(load), load.epoch)
+            return Publish(name, job_of(load), load.epoch, deletion)
         case _:
             return Abort(name)
 
