@@ -47,6 +47,11 @@ def register(commands: Any) -> None:
             default="fail",
             help="on a duplicate key: load nothing (default), keep the earlier row, or replace it",
         ),
+        add(
+            "--replace-where",
+            metavar="PREDICATE",
+            help="replace the rows that match this SQL predicate, as every row of the file must",
+        ),
         add("--ignore", **names, help="columns of the file to omit"),
         add("--sheet", metavar="NAME", help="the name or number of a workbook's sheet (default: the first)"),
         override("--records", metavar="PATH", help="where the rows of a JSON document are, as in data.items"),

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from itertools import pairwise
 
 from crescando.errors import PredicateError, SqlError
 from crescando.expressions.expression import (
@@ -113,6 +114,8 @@ class ExpressionLexer(Scanner):
             return Translator(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
         except SqlError as error:
             message = error.message.replace("end of the statement", "end of the expression")
+            if any(one.text == "(" and two.is_word("select") for one, two in pairwise(tokens)):
+                message += "; subqueries are not supported in expressions, so pass the values as parameters"
             raise PredicateError(message, self.text, error.position, error.sqlstate) from None
         except RecursionError:
             raise PredicateError("the expression is nested too deeply", self.text, 0, "54001") from None

@@ -51,6 +51,7 @@ from crescando.errors import (
     ValueTooLongError,
     counted,
 )
+from crescando.expressions.binder.arguments import Where
 from crescando.expressions.values.columns import column_from_list
 from crescando.expressions.values.spellings import canonical_column
 from crescando.files.base import Findings, Input, Options, RowBatch, as_numpy, shown
@@ -119,6 +120,7 @@ def load_file(
     *,
     key: str | Sequence[str] | None = None,
     on_conflict: LoadRuleName = "fail",
+    replace_where: Where = None,
     types: Mapping[str, DataType | str] | None = None,
     ignore: str | Sequence[str] = (),
     format: str | None = None,
@@ -157,6 +159,8 @@ def load_file(
         The primary key of a new table.
     on_conflict : str
         For an existing or repeated key: ``"fail"``, ``"keep"`` the earlier row, or ``"replace"`` it.
+    replace_where : Expr or str, optional
+        Also delete the stored rows that match this predicate. Every row of the file must match it.
     types : mapping of str to DataType or str, optional
         Column types to use instead of inferred ones, named as in SQL.
     ignore : str or sequence of str
@@ -229,6 +233,8 @@ def load_file(
     )
     format = "arrow" if format == "feather" else format
     _check(options, format, on_conflict, encoding)
+    if replace_where is not None and on_conflict != "fail":
+        raise FileError("--on-conflict does not apply with --replace-where; omit it")
     catalog = store.schemas_nowait().result()
     try:
         check_table_name(table)
@@ -247,7 +253,7 @@ def load_file(
             if dataset.size > _LARGE_BYTES:
                 hasten(FOR_LOADS)
             rows = open_input(dataset, columns, options, findings)
-            loader = _Loader(store, rows, columns, on_conflict, findings, name)
+            loader = _Loader(store, rows, columns, on_conflict, replace_where, findings, name)
             schema, outcome = loader.run(lambda: progress and progress(dataset.position, dataset.size))
     except FileError as error:
         error.path = findings.locate(error).path or name
@@ -267,6 +273,8 @@ def load_file(
     if n_conflicts := outcome.kept + outcome.replaced:
         action = "skipped" if outcome.kept else "replaced"
         findings.notes["conflicts"] = f"{action} {counted(n_conflicts, 'row')} with a duplicate key"
+    if replace_where is not None:
+        findings.notes["deleted"] = f"deleted {counted(outcome.deleted, 'row')} matching --replace-where"
     notes, warnings = tuple(findings.notes.values()), tuple(findings.warnings.values())
     for warning in warnings:
         _log.warning("%s: %s", name, warning)
@@ -364,10 +372,17 @@ class _Loader:
     """Stages and commits one file, and removes what it created if that fails."""
 
     def __init__(
-        self, store: Session, rows: Input, columns: Columns, rule: LoadRuleName, findings: Findings, path: str
+        self,
+        store: Session,
+        rows: Input,
+        columns: Columns,
+        rule: LoadRuleName,
+        replace_where: Where,
+        findings: Findings,
+        path: str,
     ) -> None:
         self._store, self._rows, self._columns, self._rule = store, rows, columns, rule
-        self._findings, self._path = findings, path
+        self._replace_where, self._findings, self._path = replace_where, findings, path
         self._creation: ControlHandle[Table] | None = None
         self._table_id = -1
         self._is_profiled = False  # Whether a full pass has ended, so that the types are final.
@@ -464,7 +479,9 @@ class _Loader:
                 self._creation = None
                 raise
         job = f"{NAMELESS}file-{uuid.uuid4()}"
-        self._load = self._store.begin_load(schema.name, job=job, rule=self._rule, lease_s=LEASE_S)
+        self._load = self._store.begin_load(
+            schema.name, job=job, rule=self._rule, replace_where=self._replace_where, lease_s=LEASE_S
+        )
         return self._store.stage(self._load.ticket, 0, 0)
 
     def _discard(self) -> None:
@@ -523,10 +540,12 @@ class _Loader:
         where = f"already in table {schema.name!r}"
         if len(lines) > 1:
             where = f"also on {self._findings.location(lines[0])}"
+        hint = "specify --on-conflict keep or --on-conflict replace"
+        if self._replace_where is not None:
+            hint = "extend --replace-where to the stored rows that have these keys"
         return FileError(
             f"duplicate key {shown(', '.join(map(str, key.values())))}, {where} "
-            f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, "
-            "or specify --on-conflict keep or --on-conflict replace",
+            f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, or {hint}",
             max(lines, default=None),
             ", ".join(key),
             sqlstate="23505",

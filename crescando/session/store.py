@@ -837,6 +837,8 @@ class Session:
         rule: LoadRuleName = "fail",
         columns: Sequence[str] | None = None,
         ignore_nulls: bool = False,
+        replace_where: Where = None,
+        params: Params = (),
         lease_s: float = 3600.0,
         timeout_s: float | None = None,
     ) -> Load:
@@ -863,6 +865,11 @@ class Session:
             The columns that every row supplies. Defaults to all columns, or to the key for a delete.
         ignore_nulls : bool
             In an upsert, keep the stored value wherever a row has NULL.
+        replace_where : Expr or str, optional
+            Delete the rows that match this predicate, and insert the loaded ones, in one commit. Every
+            loaded row must match it. `write` may be ``"insert"`` or ``"overwrite"``, with the same effect.
+        params : sequence or mapping
+            Values for ``?`` or ``:name`` in `replace_where`.
         lease_s : float
             The load is aborted after this many seconds without staging activity; see `Load.renew`.
         timeout_s : float, optional
@@ -878,7 +885,7 @@ class Session:
         StatementError
             If the table, a column or another argument is invalid. No load is begun.
         JobConflictError
-            If the job has committed this epoch in another mode or with other columns.
+            If the job has committed this epoch in another mode, or with other columns or another predicate.
         """
         # Refresh the cached catalog, since the table may have been recreated.
         self.table_nowait(table).result(timeout_s)
@@ -890,6 +897,8 @@ class Session:
             rule=rule,
             columns=columns,
             ignore_nulls=ignore_nulls,
+            replace_where=replace_where,
+            params=params,
             lease_s=lease_s,
         ).result(timeout_s)
 
@@ -903,21 +912,33 @@ class Session:
         rule: LoadRuleName = "fail",
         columns: Sequence[str] | None = None,
         ignore_nulls: bool = False,
+        replace_where: Where = None,
+        params: Params = (),
         lease_s: float = 3600.0,
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
         from crescando.client.bulk.load import Load
         from crescando.client.bulk.repeats import initial_fingerprint, needs_fingerprint, report_skip
+        from crescando.client.bulk.replace_where import bind_replace_where
         from crescando.client.bulk.tickets import LoadTicket, make_begin
 
         schema = self.table(table).schema
         if ignore_nulls and write != "upsert":
             raise StatementError(f"ignore_nulls applies only to write='upsert'; omit it for write={write!r}")
+        if (bound := bind_replace_where(schema, replace_where, params, write, rule)) is not None:
+            write = "insert"
         begin, names = make_begin(
-            schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
+            schema,
+            job=job,
+            epoch=epoch,
+            write=write,
+            rule=rule,
+            columns=columns,
+            lease_s=lease_s,
+            replace_where=bound,
         )
         if needs_fingerprint(job, begin.epoch):
-            fingerprint = initial_fingerprint(schema, write, rule, names, ignore_nulls)
+            fingerprint = initial_fingerprint(schema, write, rule, names, ignore_nulls, bound)
             begin = msgspec.structs.replace(begin, fingerprint=fingerprint)
 
         def begun(found: tuple[LoadId, bool]) -> Load:
@@ -927,7 +948,11 @@ class Session:
                 load, schema.name, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
             ticket = msgspec.structs.replace(
-                ticket, schema=schema, ignore_nulls=bool(ignore_nulls), fingerprint=begin.fingerprint
+                ticket,
+                schema=schema,
+                ignore_nulls=bool(ignore_nulls),
+                fingerprint=begin.fingerprint,
+                replace_where=bound,
             )
             if is_committed:
                 report_skip(ticket)

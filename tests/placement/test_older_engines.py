@@ -26,7 +26,7 @@ class Older:
         self._engine = KvEngine()
 
     def __getattr__(self, name):
-        if name == "supports_global_keys":
+        if name in ("supports_global_keys", "supports_replace_where"):
             raise AttributeError(name)
         return getattr(self._engine, name)
 
@@ -92,6 +92,22 @@ def test_it_refuses_a_log_with_removals(tmp_path):
         crescando.open(tmp_path / "crashed", engine=Older).close()
     with crescando.open(tmp_path / "crashed", engine="kv") as store:
         assert rows(store) == [(1, 2, 0)]
+
+
+def test_it_refuses_to_replace_some_rows_and_to_replay_that(tmp_path):
+    with crescando.open(engine=Older) as store:
+        store.sql(TABLE)
+        store.sql("INSERT INTO t VALUES (1, 1, 0), (2, 2, 1)")
+        for keys in [3], []:
+            with pytest.raises(CrescandoError, match="lacks supports_replace_where"):
+                load(store, "t", {"id": keys, "tenant": keys, "n": keys}, replace_where="n > 0")
+        assert rows(store) == [(1, 1, 0), (2, 2, 1)]
+    with crescando.open(tmp_path / "live", engine="kv") as store:
+        store.sql(TABLE)
+        load(store, "t", {"id": [1], "tenant": [1], "n": [1]}, replace_where="n > 0")
+        copytree(tmp_path / "live", tmp_path / "crashed")
+    with pytest.raises(CrescandoError, match="lacks supports_replace_where"):
+        crescando.open(tmp_path / "crashed", engine=Older).close()
 
 
 def test_its_feed_has_the_key_of_a_deleted_row():

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from crescando.client.bulk.load_plan import LoadPlan, with_nulls
+from crescando.client.bulk.replace_steps import ReplaceConflictError
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.staged_rows import Share
 from crescando.client.bulk.stored_rows import Residue, stored_rows
@@ -46,7 +47,7 @@ class Resolution:
 
 
 class KeyConflicts:
-    """The keys of an insert that are stored already, or are loaded twice."""
+    """The keys of an insert that are loaded twice, or are stored in a row that it does not replace."""
 
     def __init__(self, dispatcher: Dispatcher, plan: LoadPlan, locked: TableSchema) -> None:
         self._dispatcher, self._plan, self._table = dispatcher, plan, locked
@@ -56,21 +57,31 @@ class KeyConflicts:
 
     def add(self, share: Share) -> Steps[None]:
         """Find those of some loaded rows."""
-        plan, key = self._plan, self._plan.table.global_key
-        keys = share.rows.only(key)
+        keys = share.rows.only(self._plan.table.global_key)
         first, groups = keys.groups()
-        stored = yield from _stored(self._dispatcher, plan, self._table, key, keys.take(first), share.residue)
+        stored = yield from self._remaining(keys.take(first), share.residue)
         is_first = first[groups] == np.arange(len(keys))
         conflicts = keys.keep(is_first & (keys.find_in(stored) >= 0)), keys.keep(~is_first)
         for smallest, found in zip(self._smallest, conflicts, strict=True):
             self._n_conflicts += len(found)
             smallest += [_smallest(found, Cause.DUPLICATE_KEY)] if len(found) else []
 
+    def _remaining(self, keys: Rows, residue: Residue) -> Steps[Rows]:
+        """Return those of some keys that are stored in a row which the load does not replace."""
+        plan, predicate = self._plan, self._plan.replace_where
+        names = (*keys.columns, *(() if predicate is None else predicate.names(plan.table)))
+        stored = yield from _stored(self._dispatcher, plan, self._table, names, keys, residue)
+        if predicate is not None and len(stored):
+            stored = stored.keep(~predicate.matching(plan.table, stored.columns, len(stored)))
+        return stored.only(plan.table.global_key)
+
     def require_none(self) -> None:
         """Raise `LoadConflictError` if there are any."""
         if self._n_conflicts:
             table, smallest = self._table, {min(each, key=rank_of) for each in self._smallest if each}
             keys = tuple(key_of(table, each) for each in sorted(smallest, key=rank_of))
+            if self._plan.rules.replaces:
+                raise ReplaceConflictError(table.name, self._n_conflicts, keys)
             raise GlobalKeyLoadConflictError(
                 table.name, self._n_conflicts, keys, table.key_name, table.global_key
             )

@@ -29,6 +29,7 @@ from crescando._threads import Future
 from crescando.catalog.jobs import Fingerprint
 from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk, padded
+from crescando.client.bulk.commit_preparation import CommitPreparation
 from crescando.client.bulk.completion import Completion
 from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
@@ -45,6 +46,7 @@ from crescando.client.bulk.repeats import (
     report_skip,
     total,
 )
+from crescando.client.bulk.replace_steps import FailedPredicateError, ReplaceConflictError, require_evaluable
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.staged_rows import StagedShares
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
@@ -56,16 +58,15 @@ from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.execution.partitioners import require_unstored
-from crescando.client.execution.preparation import Preparation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, PARTITION_MAX, REMOVALS, LoadCount
+from crescando.engine.statement.load_steps import ATTEMPT_MAX, PARTITION_MAX, LoadCount
 from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Column, Kind, MergeShape, Shape
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import (
     LOAD_GONE,
@@ -152,7 +153,7 @@ class Load:
         self, dispatcher: Dispatcher, ticket: LoadTicket, schema: TableSchema, *, locked_version: int = 0
     ) -> None:
         self.ticket = ticket
-        self._plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
+        self._plan = _plan_of(ticket, schema)
         self._locked_version = locked_version
         """The table's version if the caller has locked it, and so is responsible for validation."""
         self._validated: Promise[LoadOutcome] | None = None
@@ -216,6 +217,8 @@ class Load:
         RowsRejectedError
             In a table without constraints, if some rows lack a NOT NULL value or have keys reserved by
             another committing load. All other rows are published and the load ends.
+        ReadFailedError
+            If ``replace_where`` fails on a stored row. The load ends and nothing is published.
         LoadLostError
             If all replicas of some staged rows have failed. Nothing is published.
         DeadlineError
@@ -429,18 +432,29 @@ class Load:
         return done
 
     def _validated_steps(self, commit: _Commit, receipts: Sequence[PartReceipt]) -> Steps[LoadOutcome]:
-        """Lock the tables, validate, commit and unlock; start over if the lock or a replica is lost."""
+        """Commit a load that needs a lock."""
         # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
         dispatcher = self._dispatcher.unordered
         if self._dispatcher is not dispatcher:
             yield dispatcher.order.barrier()
+        with closing(self._new_preparation()) as preparation:
+            if self._plan.rules.replaces and self._is_large(commit.winners):
+                # The driver adds no rows to such a load, so this work need not block the table's writers.
+                yield from self._counted(preparation.steps(commit.winners))
+            return (yield from self._locking_steps(commit, receipts, preparation))
+
+    def _locking_steps(
+        self, commit: _Commit, receipts: Sequence[PartReceipt], preparation: CommitPreparation
+    ) -> Steps[LoadOutcome]:
+        """Lock the tables, validate, commit and unlock; start over if the lock or a replica is lost."""
+        dispatcher = self._dispatcher.unordered
         waits, patience = pauses(dispatcher), None
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
             tables = yield from lock_steps(dispatcher, self._plan.locked_tables)
             try:
-                outcome = yield from self._locked_steps(commit, receipts, tables)
+                outcome = yield from self._locked_steps(commit, receipts, tables, preparation)
             except InterruptedReadError as error:
                 yield from unlock_steps(dispatcher, tables)
                 if patience is not None and not patience.left_s():
@@ -458,7 +472,7 @@ class Load:
                 return outcome
 
     def _locked_steps(
-        self, commit: _Commit, receipts: Sequence[PartReceipt], tables: Locked
+        self, commit: _Commit, receipts: Sequence[PartReceipt], tables: Locked, preparation: CommitPreparation
     ) -> Steps[LoadOutcome]:
         table = next((each for each in tables.values() if each.id == self.ticket.table_id), None)
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
@@ -477,15 +491,17 @@ class Load:
         try:
             if table is None or (self._plan.marks and table.name != self.ticket.table):
                 raise TableGoneError(f"table {self.ticket.table!r} was renamed")
+            if self._plan.replace_where is not None:
+                yield from require_evaluable(self._dispatcher.unordered, self._plan.replace_where, table)
             if self._plan.fetched:
                 commit = yield from self._counted(self._verified(commit, receipts, tables))
-        except (RowsRejectedError, ConflictError, LoadGoneError):
+        except (RowsRejectedError, ConflictError, LoadGoneError, ReplaceConflictError, FailedPredicateError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()
             raise
         steps = self._commit_steps(
-            commit.winners, commit.staged_at, table.version, commit.counters, commit.counts
+            commit.winners, commit.staged_at, table.version, commit.counters, commit.counts, preparation
         )
         return (yield from steps)
 
@@ -539,6 +555,7 @@ class Load:
         locked_version: int,
         counters: LoadCounters | None = None,
         counts: tuple[Count, ...] | None = None,
+        preparation: CommitPreparation | None = None,
     ) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
@@ -547,24 +564,20 @@ class Load:
             if self._rejected is not None:
                 raise self._rejected
             return self._outcome
-        with closing(Preparation(self._dispatcher.unordered)) as preparation:
+        with closing(preparation or self._new_preparation()) as branches:
             if self._is_large(winners):
-                yield from self._counted(self._prepare(preparation, winners))
+                yield from self._counted(branches.steps(winners))
             return (yield from self._publish_steps(winners, staged_at, locked_version, counters, counts))
 
+    def _new_preparation(self) -> CommitPreparation:
+        return CommitPreparation(self._dispatcher.unordered, self.ticket, self._schema, self._keep_alive)
+
     def _is_large(self, winners: Winners) -> bool:
-        """Return whether matching the keys at the commit's log position would delay other clients."""
+        """Return whether matching rows at the commit's log position would delay other clients."""
         is_long = self._schema.id in self._dispatcher.backend.long_tables
         is_large = is_long or sum(n_rows for *_, n_rows in winners) >= preparing.LARGE_ROWS
-        return is_large and bool(self._schema.declared_key) and not self.ticket.is_committed
-
-    def _prepare(self, preparation: Preparation, winners: Winners) -> Steps[None]:
-        """Have storage match the keys on a branch, between the operations of other clients."""
-        ticket = self.ticket
-        attempts = tuple((x, attempt) for x, attempt, _, n_rows in winners if n_rows or x == REMOVALS)
-        shape = MergeShape(Kind.UPDATE, ticket.table_id, ticket.version)
-        request = Request(shape, (str(ticket.load), attempts), (FULL_RING,), schema=self._schema)
-        return preparation.steps([request], request, None, self._keep_alive)
+        matches_rows = bool(self._schema.declared_key) or self._plan.rules.replaces
+        return is_large and matches_rows and not self.ticket.is_committed
 
     def _publish_steps(
         self,
@@ -585,7 +598,7 @@ class Load:
                 with suppress(OperationError):
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
-                raise _conflict_error(self._schema, sealed, n_staged - n_reserved)
+                raise _conflict_error(self._plan, sealed, n_staged - n_reserved)
             publish = self._run_step("publish", (), staged_at, locked_version)
         else:
             publish = self._run_step("commit", winners, staged_at, locked_version)
@@ -709,10 +722,10 @@ class StagedPart:
         self.attempt = attempt
         self._dispatcher = dispatcher
         self._writer = _new_writer_id(dispatcher, attempt)
-        self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls)
+        self._plan = plan = _plan_of(ticket, schema)
         self._buffer = ChunkBuffer(schema, plan.staged, ticket.write, plan.stored)
         is_checked = plan.needs_checks and not ticket.is_committed
-        self._checks = RowChecks(schema, plan.worker_checks) if is_checked else None
+        self._checks = RowChecks(schema, plan.worker_checks, plan.replace_where) if is_checked else None
         self._notes: list[bytes] = []
         self._n_checked = 0
         self._unsent: Iterator[LoadChunk] = iter(())
@@ -752,7 +765,7 @@ class StagedPart:
             If earlier rows are not accepted in time, or the store's memory is full. None of these rows is
             staged, so the call can be repeated.
         ConstraintError
-            If a row violates a CHECK constraint. The part cannot be finished.
+            If a row violates a CHECK constraint or ``replace_where``. The part cannot be finished.
         RowsRejectedError
             If storage rejected an earlier row. The part cannot be finished.
         LoadGoneError
@@ -1027,6 +1040,12 @@ class _translate_gone:  # noqa: N801  # Reads as a verb where it is used.
             raise TableGoneError(f"{error.reason}, truncated or rewritten") from None
 
 
+def _plan_of(ticket: LoadTicket, schema: TableSchema) -> LoadPlan:
+    return LoadPlan(
+        schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls, ticket.replace_where
+    )
+
+
 def _result_of(promise: Promise[LoadOutcome]) -> Steps[LoadOutcome]:
     yield promise
     return promise.result()
@@ -1058,7 +1077,7 @@ def _outcome_of(published: WriteOutcome) -> LoadOutcome:
 def _totals(published: WriteOutcome, ticket: LoadTicket) -> tuple[int, int]:
     """Return how many of its rows a commit has applied and rejected."""
     outcome = _outcome_of(published)
-    # Each staged row is counted once. The rows that an overwrite deletes were not staged.
+    # Each staged row is counted once. The rows that other modes delete were not staged.
     n_applied = outcome.inserted + outcome.replaced + outcome.kept + outcome.updated + outcome.missing
     n_applied += outcome.deleted if ticket.write == "delete" else 0
     return n_applied, sum(count.rejected for count in published.counts)
@@ -1083,10 +1102,11 @@ def _rejection_error(
     return rows_rejected(schema, None, n_applied, n_rejected, key_of(schema, first), first.cause)
 
 
-def _conflict_error(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:
+def _conflict_error(plan: LoadPlan, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:
+    schema, error = plan.table, ReplaceConflictError if plan.rules.replaces else LoadConflictError
     smallest: list[Rejection] = [each.rejection for each in sealed.counts if each.rejection is not None]
     keys = [key_of(schema, each) for each in sorted(smallest, key=rank_of)]
-    return LoadConflictError(schema.name, n_conflicts, tuple({repr(x): x for x in keys}.values()))
+    return error(schema.name, n_conflicts, tuple({repr(x): x for x in keys}.values()))
 
 
 def _new_writer_id(dispatcher: Dispatcher, attempt: int) -> int:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import Constraint, ForeignKey, Unique
 from crescando.catalog.load_rules import load_rules
+from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.generated import formulas_of
 from crescando.client.integrity.checks import BoundCheck, row_condition
@@ -59,9 +60,16 @@ class LoadPlan:
     """
 
     def __init__(
-        self, table: TableSchema, write: str, rule: str, columns: Collection[str], ignore_nulls: bool = False
+        self,
+        table: TableSchema,
+        write: str,
+        rule: str,
+        columns: Collection[str],
+        ignore_nulls: bool = False,
+        replace_where: ReplaceWhere | None = None,
     ) -> None:
         self.table, self.write, self.rule = table, write, rule
+        self.replace_where = replace_where
         self.is_whole_rows = write in ("insert", "overwrite")
         self.defaulted = tuple(
             x.name for x in table.columns if (x.default or x.identity) and write not in ("update", "delete")
@@ -85,7 +93,7 @@ class LoadPlan:
         ]
         staged = {*columns, *self.filled, *(each.column.name for each in self.formulas)}
         self.staged = tuple(name for name in table.column_names if name in staged)
-        self.rules = rules = load_rules(table, write, rule, self.staged)
+        self.rules = rules = load_rules(table, write, rule, self.staged, replaces=replace_where is not None)
         self.is_resolved = bool(rules.global_key) and (write, rule) != ("insert", "fail")
         self.notes = dict.fromkeys(self.marks, DataType.BOOL)
         if self.is_resolved:
@@ -147,7 +155,8 @@ class LoadPlan:
 
         Of a related table, only the columns of the foreign keys must stay unchanged.
         """
-        rules, locked = load_rules(self.table, self.write, self.rule, self.stored), dict[str, Fence | None]()
+        rules = load_rules(self.table, self.write, self.rule, self.stored, replaces=self.rules.replaces)
+        locked: dict[str, Fence | None] = {}
         for name, table in sorted(catalog.items()):
             if table.id == self.table.id:
                 locked[name] = None
@@ -180,18 +189,20 @@ class LoadPlan:
 
     def check_actions(self) -> None:
         """Raise `StatementError` if the load could trigger a referential action."""
+        mode = "replace_where" if self.rules.replaces else f"write={self.write!r}"
         for reference in self.rules.references:
             key, actions = reference.key, {}
             if self.write == "overwrite" and reference.table == self.table.name:
                 continue
-            if self.write in ("delete", "overwrite"):
+            if self.write in ("delete", "overwrite") or self.rules.replaces:
                 actions["DELETE"] = key.on_delete
-            if self.write != "delete" and set(key.references) != set(self.table.declared_key):
+            only_deletes = self.write == "delete" or self.rules.replaces
+            if not only_deletes and set(key.references) != set(self.table.declared_key):
                 actions["UPDATE"] = key.on_update
             for event, action in actions.items():
                 if action in ("cascade", "set null", "set default"):
                     raise StatementError(
-                        f"a load with write={self.write!r} can remove values of table {self.table.name!r} "
+                        f"a load with {mode} can remove values of table {self.table.name!r} "
                         f"that foreign key {key.name!r} of table {reference.table!r} references, and loads "
                         f"do not perform its ON {event} {action.upper()}; use {event} in SQL, or load with "
                         f"write='upsert' and only the key and unreferenced columns",
@@ -200,10 +211,13 @@ class LoadPlan:
 
 
 class RowChecks:
-    """Some constraints of a table that each row satisfies on its own."""
+    """Some constraints of a table that each row satisfies on its own, and any predicate of the load."""
 
-    def __init__(self, table: TableSchema, checks: Iterable[Constraint]) -> None:
+    def __init__(
+        self, table: TableSchema, checks: Iterable[Constraint], replace_where: ReplaceWhere | None = None
+    ) -> None:
         self._table, self._checks = table, [BoundCheck(each, table) for each in checks]
+        self._replace_where = replace_where
 
     def verify(self, rows: Rows) -> None:
         """Raise `ConstraintError` if a row violates one. The columns that the rows lack are NULL."""
@@ -211,6 +225,9 @@ class RowChecks:
             names = check.check.columns
             columns = with_nulls(self._table, rows, names).columns
             check.verify_columns({self._table.column(name).id: columns[name] for name in names}, len(rows))
+        if (predicate := self._replace_where) is not None:
+            columns = with_nulls(self._table, rows, predicate.names(self._table)).columns
+            predicate.require_matching(self._table, columns, len(rows))
 
 
 def with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:

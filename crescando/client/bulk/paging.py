@@ -12,6 +12,8 @@ from functools import partial
 from crescando._threads import Future
 from crescando.client.bulk.part_reader import keep_alive, response_of
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, bind_read
+from crescando.client.bulk.replace_steps import within
+from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.snapshot import release_pin
 from crescando.client.bulk.snapshot_pages import parts_of
 from crescando.client.data.answer import Answer
@@ -47,12 +49,17 @@ class PagedPin:
         return self._replicas.tables[0]
 
     def read(
-        self, schema: TableSchema, outputs: Sequence[Expr], where: Expr | None, params: Sequence[object] = ()
+        self,
+        schema: TableSchema,
+        outputs: Sequence[Expr],
+        where: Expr | None,
+        params: Sequence[object] = (),
+        replaced: ReplaceWhere | None = None,
     ) -> Pages:
-        """Begin to read some expressions, which are bound to `schema`."""
+        """Begin to read some expressions, which are bound to `schema`; with `replaced`, of its rows only."""
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         request = bind_read(self._dispatcher, schema, named, where, params)
-        return Pages(self._dispatcher, self._replicas, request)
+        return Pages(self._dispatcher, self._replicas, within(request, replaced))
 
     def close(self) -> None:
         """Release it, without waiting."""

@@ -16,6 +16,7 @@ import numpy as np
 
 from crescando._logs import get_logger
 from crescando.catalog.jobs import Fingerprint, JobWrite, difference
+from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.data.intake import TypedRows
 from crescando.engine.kernels.strings import mix
@@ -45,10 +46,17 @@ def needs_fingerprint(job: str, epoch: int) -> bool:
 
 
 def initial_fingerprint(
-    schema: TableSchema, write: str, rule: str, columns: Sequence[str], ignore_nulls: bool
+    schema: TableSchema,
+    write: str,
+    rule: str,
+    columns: Sequence[str],
+    ignore_nulls: bool,
+    replace_where: ReplaceWhere | None = None,
 ) -> Fingerprint:
     """Return the fingerprint of a load whose rows are not known yet."""
     option = rule if write == "insert" else "ignore_nulls" if ignore_nulls else ""
+    if replace_where is not None:
+        option = f"replacing {replace_where.digest.hex()}"
     has_all_columns = len(columns) == len(schema.column_names)
     return Fingerprint(f"{write} {option}".strip(), _hash("\0".join(sorted(columns))), has_all_columns)
 
@@ -83,7 +91,7 @@ def check_repeat(
     ticket: LoadTicket, load: Fingerprint, writes: Sequence[JobWrite], may_differ: MayDiffer
 ) -> None:
     """Raise `JobConflictError` unless the load repeats one of the `writes` of its job."""
-    if load.rows == NO_ROWS and ticket.write != "overwrite":
+    if load.rows == NO_ROWS and ticket.write != "overwrite" and ticket.replace_where is None:
         return  # Skipping it and applying it have the same effect.
     found = difference(writes, ticket.epoch, load)
     if found is None:

@@ -12,6 +12,8 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.client.bulk.paging import pin_for_pages
+from crescando.client.bulk.replace_steps import within
+from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups, rows_answer
@@ -56,11 +58,15 @@ class Residue(NamedTuple):
 
 
 class Filter(NamedTuple):
-    """A predicate with its parameters. It `is_listed` if it has an IN list."""
+    """A predicate with its parameters. It `is_listed` if it has an IN list.
+
+    With `replaced`, it passes only rows that match that predicate too.
+    """
 
     where: Expr | None = None
     params: Sequence[object] = ()
     is_listed: bool = False
+    replaced: ReplaceWhere | None = None
 
     def also(self, condition: Expr | None) -> Filter:
         """Return it with a further condition, if any."""
@@ -115,7 +121,7 @@ def read_stored(
         yield from _read_whole(dispatcher, table, outputs, wanted, consume, is_distinct)
         return
     with closing(pin):
-        pages = pin.read(table, outputs, wanted.where, wanted.params)
+        pages = pin.read(table, outputs, wanted.where, wanted.params, wanted.replaced)
         while (page := (yield from pages.next())) is not None:
             consume(page)
 
@@ -142,7 +148,7 @@ def _read_whole(
         )
         request = Prepared(template, table, dispatcher.backend.request_bytes_max).request(wanted.params)
         pending = Pending()
-        dispatcher.backend.submit_batch((request,), (pending,))
+        dispatcher.backend.submit_batch((within(request, wanted.replaced),), (pending,))
         yield pending.outcome
         if isinstance(pending.exception(), ReadFailedError) and n_slices < SLICES_MAX:
             slices += [Residue(number + index * n_slices, 4 * n_slices) for index in range(4)]

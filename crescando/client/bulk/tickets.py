@@ -13,6 +13,7 @@ import msgspec
 
 from crescando.catalog.jobs import Fingerprint
 from crescando.client.bulk.load_plan import LoadPlan
+from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.data.sources import is_generated
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
@@ -63,6 +64,8 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
         Whether an upsert keeps the stored value wherever a row has NULL.
     fingerprint : tuple or None
         A summary of the mode and columns, by which a repeat is recognised; None for a generated job name.
+    replace_where : object or None
+        The bound predicate of the rows that the load replaces. `write` is then ``"insert"``.
     """
 
     load: LoadId
@@ -79,6 +82,7 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     schema: TableSchema | None = None
     ignore_nulls: bool = False
     fingerprint: Fingerprint | None = None
+    replace_where: ReplaceWhere | None = None
 
     def encode(self) -> bytes:
         """Serialise the ticket to bytes."""
@@ -213,6 +217,7 @@ def make_begin(
     rule: str,
     columns: Sequence[str] | None,
     lease_s: float,
+    replace_where: ReplaceWhere | None = None,
 ) -> tuple[LoadBegin, tuple[str, ...]]:
     """Validate the arguments of `Session.begin_load`; return its log message and the load's columns."""
     if epoch != AT_COMMIT:
@@ -231,7 +236,7 @@ def make_begin(
     names = _columns_of(schema, write, columns)
     if write == "update" and set(names) == schema.naming_columns:
         raise StatementError(f"an update of table {schema.name!r} needs a column besides the key; add one")
-    plan = LoadPlan(schema, write, rule, names)
+    plan = LoadPlan(schema, write, rule, names, replace_where=replace_where)
     plan.check_actions()
     plan.check_generated()
     ids = tuple(schema.column(name).id for name in plan.stored)
@@ -246,6 +251,8 @@ def make_begin(
         max(1, round(1000 * lease_s)),
         schema,
     )
+    if replace_where is not None:
+        begin = msgspec.structs.replace(begin, deletion=replace_where.encoded, tested=replace_where.columns)
     return begin, names
 
 

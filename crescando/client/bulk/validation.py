@@ -83,12 +83,28 @@ class Validation:
 
     def steps(self) -> Steps[None]:
         """Raise `ConstraintError` if the commit would violate a key. Call it after adding all shares."""
+        yield from self._note_replaced()
         for unique in self._plan.uniques:
             yield from self._check_unique(unique)
         for key in self._plan.foreign_keys:
             yield from self._check_foreign_key(key)
         for reference in self._plan.rules.references:
             yield from self._check_reference(reference)
+
+    def _note_replaced(self) -> Steps[None]:
+        """Record the deletion of the rows that match ``replace_where``, if a key can lose values by it."""
+        plan = self._plan
+        if plan.replace_where is None or not (plan.uniques or plan.rules.references):
+            return
+        none = Rows.empty(plan.table, plan.needed)
+
+        def note(page: Sequence[Column]) -> None:
+            self.note(LoadEffects(none, none, none, Rows(dict(zip(plan.needed, page, strict=True)))))
+
+        outputs = [ColumnName(name) for name in plan.needed]
+        yield from read_stored(
+            self._dispatcher, self.table, outputs, Filter(replaced=plan.replace_where), note
+        )
 
     def _check_unique(self, unique: Unique) -> Steps[None]:
         table, key = self.table, unique.key

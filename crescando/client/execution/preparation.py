@@ -84,9 +84,9 @@ class Preparation:
     ) -> Steps[None]:
         """Wait until some writes of the request `sent` are prepared, or raise if their strings do not fit.
 
-        `check` raises if the caller has given up.
+        `check` raises if the caller has given up. A further call brings the same branches up to date.
         """
-        backend, self._token = self._dispatcher.backend, self._dispatcher.nonce()
+        backend, self._token = self._dispatcher.backend, self._token or self._dispatcher.nonce()
         if backend.in_flight:
             yield backend.holders()  # A round trip to the leader lets the session's earlier writes arrive.
         processes = self._processes = backend.responding_storages()
@@ -122,6 +122,7 @@ class Preparation:
         with suppress(ClosedError):
             for process in self._processes:
                 self._dispatcher.backend.ask(process, partial(EndPreparation, token=self._token))
+        self._token, self._processes = b"", ()
 
 
 def _encoded(statement: Request | BatchStep) -> EncodedStatement:
