@@ -38,7 +38,6 @@ from crescando.spark.options import (
     write_options,
 )
 from crescando.spark.pushdown.scan_rule import warn_once
-from crescando.spark.replacing import encode_rows, replace_rows
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import Frame, fetch_schema, frame_snapshot
 from crescando.spark.sources import AnyPartition, source_of
@@ -109,12 +108,10 @@ class DefaultSource(DataSource):
 
         return StreamReader(ChangeStream(options, schema))
 
-    def writer(self, schema: StructType, overwrite: bool) -> Writer | Replacer:
+    def writer(self, schema: StructType, overwrite: bool) -> Writer:
         """Begin a load of these columns and return its writer."""
         options = self._write_options(overwrite)
         check_overwrite(options, schema)
-        if options.replace_where is not None:
-            return Replacer(options, options.replace_where, schema)
         return Writer(options, schema)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
@@ -122,11 +119,6 @@ class DefaultSource(DataSource):
         options = self._write_options(overwrite)
         if options.epoch is not None:
             raise SpecError("option epoch does not apply to a stream, whose epochs Spark numbers: omit it")
-        if options.replace_where is not None:
-            raise SpecError(
-                f"a stream cannot overwrite only the rows of table {options.table!r} where "
-                f"{options.replace_where}: overwrite them in foreachBatch"
-            )
         if "url" in self.defaults:
             check_same_cluster(options)
         return StreamWriter(options, schema)
@@ -194,31 +186,6 @@ class Writer(DataSourceArrowWriter):
     def abort(self, messages: list[Any]) -> None:
         """Abort the load of a failed job."""
         abort(self.options, LoadTicket.decode(self.ticket))
-
-
-@dataclass
-class RowsMessage(WriterCommitMessage):
-    """The encoded rows of one task."""
-
-    rows: bytes
-
-
-class Replacer(DataSourceArrowWriter):
-    """Overwrites the rows that match a predicate."""
-
-    def __init__(self, options: WriteOptions, where: str, schema: StructType) -> None:
-        self.options, self.where = options, where
-        ticket = begin(options, schema)  # This validates the write like any overwrite.
-        abort(options, ticket)
-        self.ticket = ticket.encode()
-
-    def write(self, iterator: Iterator[Any]) -> RowsMessage:
-        """Return one task's rows."""
-        return RowsMessage(encode_rows(LoadTicket.decode(self.ticket), iterator))
-
-    def commit(self, messages: list[Any]) -> None:
-        """Write the rows of the task attempts that Spark kept."""
-        replace_rows(self.options, self.where, [each.rows for each in messages])
 
 
 @dataclass

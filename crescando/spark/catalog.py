@@ -97,8 +97,9 @@ def insert_options(declared: Mapping[str, str], given: Mapping[str, str]) -> dic
         raise SpecError("a declaration with the option query cannot be written: write to one of its tables")
     else:
         options = {name: value for name, value in declared.items() if name not in _OF_READS} | dict(given)
-    # Every overwrite has a confirmation, whether its mode or an option requests it.
-    if "where" in declared and "confirm_overwrite" in options and _same_name(options, declared):
+    # Every overwrite has one of these options, whether its mode or an option requests it.
+    is_overwrite = "confirm_overwrite" in options or "replace_where" in options
+    if "where" in declared and is_overwrite and _same_name(options, declared):
         options.setdefault("replace_where", declared["where"])
         if options["replace_where"] != declared["where"]:
             options["replace_where"] = f"({declared['where']}\n) AND ({options['replace_where']}\n)"

@@ -55,6 +55,7 @@ def load(
     epoch: int | None = None,
     may_differ: str | None = None,
     confirm_overwrite: str | None = None,
+    replace_where: str | None = None,
     create_table: bool | None = None,
     primary_key: str | Iterable[str] | None = None,
     partition_key: str | None = None,
@@ -90,7 +91,9 @@ def load(
         What may differ in a repeat: ``nothing``, ``timestamps`` or ``rows``. By default, this depends on
         whether the DataFrame uses the time, random values or the store.
     confirm_overwrite : str, optional
-        Must equal ``table`` when ``write`` is ``overwrite``.
+        Must equal ``table`` when ``write`` is ``overwrite``, unless ``replace_where`` is given.
+    replace_where : str, optional
+        Overwrite only the rows that match this SQL predicate, as every row of the DataFrame must.
     create_table : bool, optional
         Create the table from the DataFrame's schema if it does not exist.
     primary_key, partition_key, partition
@@ -114,6 +117,8 @@ def load(
     CrescandoError
         If the load fails. The table is unchanged unless the error reports an unknown outcome.
     """
+    if replace_where is not None and write == "insert":
+        write = "overwrite"
     options = write_options(
         {
             **_common_options(url, tls, client, table, columns),
@@ -122,6 +127,7 @@ def load(
             "job": job,
             "may_differ": may_differ,
             "confirm_overwrite": confirm_overwrite,
+            "replace_where": replace_where,
             "create_table": create_table,
             "primary_key": [primary_key] if isinstance(primary_key, str) else primary_key,
             "partition_key": partition_key,

@@ -285,7 +285,8 @@ def write_options(
     if overwrites and write != "overwrite":
         raise SpecError(f"mode overwrite conflicts with option write={write!r}; use mode append")
     table = parsed["table"]
-    if write == "overwrite" and confirmed != table:
+    is_confirmed = confirmed == table or (confirmed is None and "replace_where" in parsed)
+    if write == "overwrite" and not is_confirmed:
         got = "" if confirmed is None else f" (got {confirmed!r})"
         raise SpecError(
             f"overwrite replaces every row of table {table!r}: confirm it with the option "
@@ -303,11 +304,6 @@ def write_options(
         raise SpecError("option may_differ applies only to a named write: set the option job")
     if "replace_where" in parsed and write != "overwrite":
         raise SpecError(f"option replace_where applies only to an overwrite, not to write={write!r}")
-    if "replace_where" in parsed and "job" in parsed:
-        raise SpecError(
-            f"option job does not apply to an overwrite of the rows of table {table!r} where "
-            f"{parsed['replace_where']}: omit it, since repeating that write changes nothing"
-        )
     has_key = "primary_key" in parsed or "partition_key" in parsed
     if has_key and "create_table" not in parsed:
         raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")

@@ -82,6 +82,7 @@ def begin(
                     write=options.write,
                     rule=options.rule,
                     ignore_nulls=options.ignore_nulls,
+                    replace_where=options.replace_where,
                     columns=table.column_names if options.write == "update" else None,
                     timeout_s=options.timeout_s,
                 ) as probe:
@@ -97,6 +98,7 @@ def begin(
             rule=options.rule,
             columns=columns,
             ignore_nulls=options.ignore_nulls,
+            replace_where=options.replace_where,
             lease_s=options.lease_s,
             timeout_s=options.timeout_s,
         ).ticket

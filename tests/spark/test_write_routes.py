@@ -107,10 +107,34 @@ def test_an_overwrite_spares_the_rows_outside_the_declaration(spark, declare, ki
 
 
 @full_only
+def test_replace_where_is_one_load_that_a_rerun_skips(spark, declare):
+    table = declare()
+    options = {**table.options, "replace_where": "day = 1", "job": "reload"}
+    frame = rows(spark, "(1, 1), (7, 1)")
+    outcome = load(frame, **options | {"timeout_s": float(options["timeout_s"])})
+    assert (outcome.deleted, outcome.inserted) == (2, 2)
+    assert sorted(table.stored()) == [0, 1, 2, 3, 5, 7]
+    table.store.sql(f"DELETE FROM {table.name} WHERE id = 7")
+    frame.write.format("crescando").options(**options).save(mode="overwrite")
+    assert sorted(table.stored()) == [0, 1, 2, 3, 5]
+
+
+@full_only
+def test_each_micro_batch_replaces_the_matching_rows(spark, declare, tmp_path):
+    table = declare()
+    rows(spark, "(7, 1), (8, 1), (8, 1)").write.parquet(str(tmp_path / "in"))
+    stream = spark.readStream.schema("id long, day long").parquet(str(tmp_path / "in"))
+    writer = stream.groupBy("id").agg(F.max("day").alias("day")).writeStream.format("crescando")
+    writer = writer.options(**table.options, replace_where="day = 1", checkpointLocation=str(tmp_path / "at"))
+    assert writer.outputMode("complete").trigger(availableNow=True).start().awaitTermination(120)
+    assert sorted(table.stored()) == [0, 2, 3, 5, 7, 8]
+
+
+@full_only
 def test_an_overwrite_that_would_reach_other_rows_is_refused(spark, declare):
     table = declare(where="day = 1")
     options = {**table.options, "confirm_overwrite": table.name}
-    for values, problem in [("(7, 2)", "do not match"), ("(0, 1)", "key")]:
+    for values, problem in [("(7, 2)", "does not match"), ("(0, 1)", "key")]:
         with pytest.raises(PySparkException, match=problem):
             OVERWRITES["sql"](rows(spark, values), table.name, options)
     with pytest.raises(PySparkException, match="would overwrite all of table"):
