@@ -260,12 +260,15 @@ def schema_conflict(used: Iterable[TableSchema], catalog: Catalog) -> ConflictEr
     problem = "a table that the transaction uses was locked, altered or dropped"
     for old in used:
         new = catalog.get(old.name)
-        if new is None or structs.replace(new, version=old.version, locked_by=old.locked_by) != old:
+        is_fenced = new is not None and (new.fence or old.fence) and is_equivalent(old, new)
+        if new is None or not (
+            is_fenced or structs.replace(new, version=old.version, locked_by=old.locked_by) == old
+        ):
             problem = f"table {old.name!r}, which the transaction uses, was altered or dropped"
             break
         if new != old:  # A lock creates a version even if its statement fails.
             problem = (
-                f"table {old.name!r}, which the transaction uses, was locked by a schema change or a bulk "
-                "load, or a view of it was changed"
+                f"table {old.name!r}, which the transaction uses, was locked by a large write, a bulk load "
+                "or a schema change, or a view of it was changed"
             )
     return ConflictError(f"{problem}; run the transaction again")

@@ -176,7 +176,7 @@ def test_a_failed_change_of_type_names_the_column_and_the_value(store):
 
 
 @pytest.mark.parametrize("last", ["COMMIT", "SELECT * FROM t", "UPDATE t SET n = 5"])
-@pytest.mark.parametrize(("limit", "reported"), [(0, "was locked by a schema change"), (9, "was altered")])
+@pytest.mark.parametrize(("limit", "reported"), [(0, "was locked by"), (9, "was altered")])
 def test_a_conflict_distinguishes_a_lock_from_a_change(store, last, limit, reported):
     store.sql("CREATE TABLE t (k int PRIMARY KEY, n int)")
     store.sql("INSERT INTO t VALUES (1, 1)")
