@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from itertools import count
+from random import Random
 from unittest.mock import patch
 
 import numpy as np
@@ -13,6 +14,7 @@ import pytest
 import crescando
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.errors import (
+    ConflictError,
     ConstraintError,
     MemoryFullError,
     NotSupportedError,
@@ -26,6 +28,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
 from tests.branches import all_large
 from tests.cluster.test_large_writes import eventually
+from tests.scale import quick_cases
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -290,3 +293,52 @@ def test_a_starved_statement_becomes_a_merge(merges, monkeypatch, statement):
         monkeypatch.setattr(TransactionDispatcher, "commit_steps", overtaken)
         assert store.sql(statement).affected == len(range(201, N_ROWS, 100))
         assert merges.call_count == 1
+
+
+@quick_cases("*-REPLACE", "(id INT UNIQUE, a INT UNIQUE*")
+@pytest.mark.parametrize("action", ["REPLACE", "IGNORE"])
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "(id INT PRIMARY KEY, a INT, b INT CHECK (b >= 0))",
+        "(id INT PRIMARY KEY, a INT UNIQUE, b INT UNIQUE)",
+        "(id INT PRIMARY KEY, a INT UNIQUE, b INT) WITH (partition_key = b)",
+        "(id INT UNIQUE, a INT UNIQUE, b INT)",
+        "(id INT UNIQUE, a INT, b INT, PRIMARY KEY (id, a, b))",
+    ],
+)
+def test_replacing_and_ignoring_do_not_depend_on_the_size(definition, action, merges):
+    def outcomes(store):
+        random = Random(definition)
+        store.sql(f"CREATE TABLE t {definition}")
+        store.sql("CREATE TABLE c (t INT REFERENCES t (id) ON DELETE CASCADE)")
+        for n_values in (400, 60, 30, 100):
+            rows = ", ".join(str(tuple(random.randrange(n_values) for _ in range(3))) for _ in range(25))
+            result = store.sql(f"INSERT OR {action} INTO t SELECT * FROM (VALUES {rows}) AS v RETURNING *")
+            yield (
+                result.affected,
+                result.rows(),
+                *(sorted(store.sql(f"SELECT * FROM {x}").rows()) for x in "tc"),
+            )
+            store.sql("INSERT INTO c SELECT id FROM t")
+
+    with crescando.open() as store:
+        small = list(outcomes(store))
+    with crescando.open(storages=2) as store, all_large():
+        assert list(outcomes(store)) == small
+    assert merges.call_count == 4
+
+
+def test_a_transaction_learns_that_a_merge_has_locked_its_table():
+    with crescando.open() as store, ThreadPoolExecutor(1) as pool:
+        during, after = filled(store).session("during").begin(), store.session("after").begin()
+        for transaction in (during, after):
+            transaction.sql("UPDATE t SET visits = 1 WHERE id = 1")
+        with paused() as reached:
+            large = pool.submit(store.sql, JOINED)
+            assert reached.wait(60)
+            with pytest.raises(ConflictError, match="locked by a large write"):
+                during.commit()
+        large.result()
+        with pytest.raises(ConflictError, match="locked by a large write"):
+            after.commit()

@@ -84,7 +84,7 @@ class MergeRequests:
             raise TableChangedError
         if len(answer) > n_rows_max:
             raise TransactionTooLargeError(
-                f"in a transaction or without a primary key, MERGE can change at most {CHANGED_MAX:,} rows "
+                f"in a transaction, MERGE can change at most {CHANGED_MAX:,} rows "
                 f"of table {self._table.name!r}; merge the source in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer

@@ -1,4 +1,4 @@
-"""Run a large INSERT with ON CONFLICT or RETURNING as a merge.
+"""Run a large INSERT with ON CONFLICT, OR REPLACE or RETURNING as a merge.
 
 The proposed rows are staged first, so that their query runs before the table is fenced. A join with the
 stored rows then yields the updates, and an anti-join the new rows.
@@ -6,45 +6,33 @@ stored rows then yields the updates, and an anti-join the new rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from typing import Protocol
 
 import numpy as np
 
-from crescando.catalog.constraints import Check, Key, Unique
-from crescando.client.bulk.defaults import completed_rows, supplied_by
-from crescando.client.bulk.load_plan import LoadPlan, with_nulls
-from crescando.client.bulk.rows import Rows
+from crescando.catalog.constraints import Unique
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.integrity.checks import BoundCheck
-from crescando.client.integrity.key_changes import KeyChanges, columns_of, positions_in, without_nulls
-from crescando.client.integrity.keys import ComputedKey
+from crescando.client.integrity.key_changes import columns_of, positions_in
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.row_keys import identifying_key
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Kind
 from crescando.errors import StatementError
-from crescando.expressions.expression import Expr, with_columns
-from crescando.expressions.functions import all_of
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
-from crescando.query.logical.building import selecting
-from crescando.query.logical.row_keys import keyed_change, keyed_scan
+from crescando.query.logical.row_keys import keyed_change
 from crescando.query.logical.writes import Assignment, Change, Insert, Write
 from crescando.query.writes.joined import JoinedWrite
-from crescando.query.writes.merged import MergedChange, ReturnedRows, large_change, query_pages
-from crescando.query.writes.terms import ReturnedTerms
-from crescando.schema import DataType, TableSchema
+from crescando.query.writes.merged import MergedChange, large_change
+from crescando.query.writes.merged_replace import ReplacingInsert
+from crescando.query.writes.proposed_rows import Proposed, ProposedInsert, is_superseded
+from crescando.schema import TableSchema
 from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
-from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
-
-_FIRST_ITEM = 1 << 20
-"""The number of the first scan that is added to a bound statement; see `plan.Field`."""
+from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
+from crescando.transactions.merging.staging import TAG, StagingArea
 
 
 class RepeatedKeyError(StatementError):
@@ -77,18 +65,21 @@ def run_merged_insert(
     with large_change(run, insert.schema) as change, closing(StagingArea(change)) as area:
         write = insert.rebound_write(run, change.backend.catalog())[1]
         assert isinstance(write, Insert)
-        if write.conflict and write.conflict.action == "REPLACE":
-            raise UnmergeableError
+        replaces = write.conflict is not None and write.conflict.action == "REPLACE"
         change.require_support([insert.schema])
-        proposed = _Proposed(change, area, write, checks=insert.checks_skipped_rows)
+        # Under several keys, a row that a later one replaces is never written.
+        drops_rows = (
+            replaces and write.conflict is not None and write.conflict.keys != (insert.schema.declared_key,)
+        )
+        proposed = Proposed(change, area, write, checks=insert.checks_skipped_rows and not drops_rows)
         proposed.stage(batches, insert.column_names)
 
-        def bound() -> _BoundInsert:
+        def bound() -> ProposedInsert:
             context, write = insert.rebound_write(run, change.backend.catalog())
             assert isinstance(write, Insert)
-            return _BoundInsert(context, write, proposed, values)
+            return (ReplacingInsert if replaces else _ConflictingInsert)(context, write, proposed, values)
 
-        def stage(merge: Merge) -> _BoundInsert:
+        def stage(merge: Merge) -> ProposedInsert:
             merge.supplied = proposed.supplied
             (current := bound()).stage(run, merge)
             return current
@@ -98,61 +89,13 @@ def run_merged_insert(
     return done.result(position)
 
 
-class _Proposed:
-    """The proposed rows in a table of their own, each tagged with its number."""
+class _ConflictingInsert(ProposedInsert):
+    """An insert that updates or skips its conflicting rows, or expects none."""
 
-    def __init__(self, change: LargeChange, area: StagingArea, write: Insert, *, checks: bool) -> None:
-        self._change, self._area, self._table = change, area, write.target.schema
-        table, seed = self._table, int.from_bytes(change.dispatcher.nonce()[:7])
-        self.staged: StagingTable = area.create(table, table.column_names, DataType.INT64)
-        self._checks = [BoundCheck(x, table) for x in table.established if checks and isinstance(x, Check)]
-        self._keys = [KeyChanges(table, key, seed) for key in (write.conflict.keys if write.conflict else ())]
-        self.supplied: dict[int, int] = {}
-        """By column id, the furthest value that the statement supplies for each identity column."""
-        self.repeated: list[Key] = []
-        """The conflict keys that may have a value twice."""
-
-    def stage(self, batches: Iterable[TypedRows], names: Sequence[str]) -> None:
-        """Assign identity values to some rows, and store them."""
-        change, table = self._change, self._table
-        load, pending = LoadPlan(table, "insert", "fail", names), iter(batches)
-        guard = change.guard(self._area)
-        while (batch := guard.run(next, pending, None)) is not None:
-            batch = TypedRows(batch.n_rows, batch.definitions, batch.columns)
-            self.supplied = supplied_by(load, batch, self.supplied)
-            given = change.wait(completed_rows(change.dispatcher, load, batch, self.supplied))
-            rows = with_nulls(table, Rows(given), table.column_names).columns
-            for check in self._checks:
-                check.verify_columns({table.column(x).id: rows[x] for x in check.check.columns}, batch.n_rows)
-            for each in self._keys:
-                each.note(None, rows)
-            numbers = np.arange(self.staged.n_rows, self.staged.n_rows + batch.n_rows)
-            self.staged.write(rows, Column(DataType.INT64, numbers))
-        self.staged.publish()
-        self.repeated = [each.key for each in self._keys if each.gained.has_repeats]
-        self._keys = []
-
-
-class _BoundInsert:
-    """The queries of an insert on its proposed rows, for one version of the table."""
-
-    def __init__(self, context: PlanContext, write: Insert, proposed: _Proposed, values: ParamValues) -> None:
-        self._context, self._write, self._values, self._proposed = context, write, values, proposed
-        self._table, conflict = write.target.schema, write.conflict
-        self._keys = conflict.keys if conflict else ()
-        staged = proposed.staged.schema
-        excluded = conflict.excluded if conflict else ()
-        fields = [
-            *(excluded or [plan.Field(x, "", 0) for x in self._table.column_names]),
-            plan.Field(TAG, "", 0),
-        ]
-        for each in fields:
-            each.item = _FIRST_ITEM
-        self._rows = plan.Scan(fields, staged, staged.column_names)
+    def __init__(self, context: PlanContext, write: Insert, proposed: Proposed, values: ParamValues) -> None:
+        super().__init__(context, write, proposed, values)
         self._update: MergedChange | None = None
-        terms = ReturnedTerms(write.returning)
-        self._returned = ReturnedRows(self._table, terms, values)
-        if conflict and conflict.action == "DO UPDATE":
+        if (conflict := write.conflict) and conflict.action == "DO UPDATE":
             tests = [self._matches(conflict.keys[0], write.target), *walk.conditions(conflict.condition)]
             joined = walk.filtered(plan.Join(write.target, self._rows, "INNER"), tests, write.location)
             change = Change(
@@ -160,8 +103,6 @@ class _BoundInsert:
             )
             self._update = MergedChange(JoinedWrite(context, keyed_change(change)), values)
             self._returned = self._update.returned
-        self._numbers: list[I64] = []
-        self._n_rows = 0
 
     def _assignments(self) -> list[Assignment]:
         """Omit ``key = excluded.key``, which counts as a change of the key, unless nothing else is set."""
@@ -176,74 +117,27 @@ class _BoundInsert:
 
     @property
     def effects(self) -> Effects:
-        """What the statement does to its table."""
+        """See `ProposedInsert.effects`."""
         effects = Effects() if self._update is None else self._update.effects
         effects.inserts, effects.proves_new_keys = True, self._table.declared_key in self._keys
         effects.rows = None  # A row that fails the condition still keeps a proposed one from being inserted.
         effects.read.update(*map(columns_of, self._keys))
         return effects
 
-    def _column(self, scan: plan.Scan, name: str) -> Expr:
-        return plan.Reference(scan.fields[scan.names.index(name)], self._write.location)
-
-    def _matches(self, key: Key, stored: plan.Scan) -> Expr:
-        """Return whether a stored row conflicts with a proposed one."""
-        if not isinstance(key, Unique):
-            return all_of(self._column(stored, name) == self._column(self._rows, name) for name in key)
-        computed = ComputedKey(key, self._table)
-
-        def on(scan: plan.Scan, term: Expr) -> Expr:
-            return with_columns(term, lambda column: self._column(scan, column.name))
-
-        def on_both(term: Expr) -> list[Expr]:
-            return [on(stored, term), on(self._rows, term)]
-
-        pairs = map(on_both, computed.expressions)
-        tests = [x == y if key.are_nulls_distinct else x.is_not_distinct_from(y) for x, y in pairs]
-        return all_of([*tests, *(() if computed.where is None else on_both(computed.where))])
-
-    def _without_conflicts(self) -> plan.Operator:
-        """Return the proposed rows that conflict with no stored one."""
-        source: plan.Operator = self._rows
-        table, location, tests = self._table, self._write.location, []
-        for item, key in enumerate(self._keys, _FIRST_ITEM + 1):
-            fields = [plan.Field(x, "", item) for x in table.column_names]
-            stored = keyed_scan(plan.Scan(fields, table, table.column_names))
-            witness = identifying_key(stored.schema)[-1] if isinstance(key, Unique) else key[0]
-            source = plan.Join(source, stored, "LEFT", self._matches(key, stored))
-            tests.append(self._column(stored, witness).is_null())
-        return walk.filtered(source, tests, location)
-
-    def _pages(
-        self, run: StatementRun, merge: Merge, source: plan.Operator, names: Sequence[str]
-    ) -> Iterator[Rows]:
-        query = selecting(source, [self._column(self._rows, name) for name in names], self._write.location)
-        for page in query_pages(run, self._context, query, self._values, merge.check):
-            yield Rows(dict(zip(names, page._columns, strict=True)))
-
-    def _groups(self, run: StatementRun, merge: Merge, source: plan.Operator) -> tuple[I64, list[I64]]:
-        """Return the numbers of some rows, ascending, and their `_groups_of` each repeated key."""
-        names = list(dict.fromkeys([TAG, *(x for key in self._proposed.repeated for x in columns_of(key))]))
-        rows = Rows.join(list(self._pages(run, merge, source, names)))
-        rows = rows.take(rows.columns[TAG].values.argsort())
-        return rows.columns[TAG].values, [_groups_of(rows, self._table, x) for x in self._proposed.repeated]
-
     def stage(self, run: StatementRun, merge: Merge) -> None:
         """Stage the updates, and then the new rows."""
         skipped = superseded = np.zeros(0, np.int64)
         if self._proposed.repeated and self._update is not None:
             numbers, (groups,) = self._groups(run, merge, self._rows)
-            last = np.zeros(len(groups), np.int64)
-            last[groups] = np.arange(len(groups))
-            superseded = numbers[last[groups] != np.arange(len(groups))]
+            superseded = numbers[is_superseded(groups)]
         elif self._proposed.repeated:
-            numbers, all_groups = self._groups(run, merge, self._without_conflicts())
+            numbers, all_groups = self._groups(run, merge, self._without_conflicts(self._keys))
             skipped = numbers[~_first_comers(all_groups)]
         if self._update is not None:
             tag = [self._column(self._rows, TAG)]
             for _, (numbers_page,) in self._update.stage(run, merge, is_distinct=False, extra=tag):
                 self._note(numbers_page.values, superseded)
-        for rows in self._pages(run, merge, self._without_conflicts(), self._rows.names):
+        for rows in self._pages(run, merge, self._without_conflicts(self._keys), self._rows.names):
             rows = rows.keep(positions_in(skipped, rows.columns[TAG].values) < 0)
             self._note(rows.columns[TAG].values, superseded)
             new = merge.target.insert(rows.only(self._table.column_names).columns) if len(rows) else None
@@ -256,28 +150,7 @@ class _BoundInsert:
                 "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicate keys",
                 sqlstate="21000",
             )
-        self._n_rows += len(numbers)
-        if self._write.returning.outputs:
-            self._numbers.append(numbers)
-
-    def result(self, position: int) -> WriteResult:
-        """Return the statement's result, whose rows have the order of the proposed ones."""
-        order = np.concatenate(self._numbers).argsort() if self._numbers else None
-        return self._returned.result(position, self._n_rows, order)
-
-
-def _groups_of(rows: Rows, table: TableSchema, key: Key) -> I64:
-    """Return a number below their count for each row, which is equal for rows that conflict."""
-    if isinstance(key, Unique):
-        parts, counted = ComputedKey(key, table).with_rows(rows.columns)
-    else:
-        counted = without_nulls(rows.only(key).columns.values(), len(rows)).nonzero()[0]
-        parts = list(rows.only(key).take(counted).columns.values())
-    groups = np.arange(len(rows))
-    if len(counted):
-        first, group = Rows({str(at): each for at, each in enumerate(parts)}).groups()
-        groups[counted] = counted[first[group]]
-    return groups
+        self._count(numbers)
 
 
 def _first_comers(all_groups: Sequence[I64]) -> Mask:

@@ -102,10 +102,14 @@ class TableChanges:
         new = {x.name: values[x.name] if x.name in values else nulls(x, n_rows) for x in columns}
         self._verify(new, new.keys(), new)
         self._note(None, new)
-        furthest = {each.id: furthest_in(each, new[each.name]) for each in columns if each.identity}
-        self.identity_keys = furthest_keys(self.table, self.identity_keys, furthest)
+        self.note_identities(new)
         self._stage(new, Action.INSERT)
         return new
+
+    def note_identities(self, rows: Columns) -> None:
+        """Add the values of complete rows to `identity_keys`."""
+        furthest = {x.id: furthest_in(x, rows[x.name]) for x in self.table.columns if x.identity}
+        self.identity_keys = furthest_keys(self.table, self.identity_keys, furthest)
 
     def _only_key(self, rows: Columns) -> Columns:
         return {name: rows[name] for name in (*self._key, *self.table.key_columns)}
