@@ -68,6 +68,12 @@ class WriteResult(msgspec.Struct, frozen=True, gc=False):
         return [] if self.returned is None else self.returned.dicts()
 
 
+class MergeWriteResult(WriteResult, frozen=True, gc=False):
+    """The result of a MERGE. `by_action` divides `affected` into ``insert``, ``update`` and ``delete``."""
+
+    by_action: tuple[tuple[str, int], ...] = ()
+
+
 def summarise(
     schema: TableSchema, outcomes: Sequence[WriteOutcome], returning: Sequence[Returned] = ()
 ) -> WriteResult:

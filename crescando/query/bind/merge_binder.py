@@ -35,6 +35,10 @@ class MergeBinder(WriteBinder):
     def statement(self) -> Write:
         """Return its plan."""
         node, location = self._node, self.at(self._node)
+        if (clause := node.args.get("with_")) and clause.args.get("recursive"):
+            raise self._parsed.error(
+                clause, "WITH RECURSIVE is not supported in MERGE; move it into the source"
+            )
         source, source_names = self._source()
         copies = _copies([*self._target.fields, *source.fields])
         tested = self._scopes(self._own.source, source_names)

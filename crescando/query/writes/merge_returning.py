@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.execution.outcome import WriteResult
+from crescando.client.execution.outcome import MergeWriteResult, WriteResult
 from crescando.client.integrity.key_changes import Columns
 from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
@@ -43,7 +44,7 @@ class MergeResult:
     def __init__(self, returning: MergeReturning, values: ParamValues) -> None:
         self._deleted = ReturnedRows(returning.table, returning.of_deleted, values)
         self._written = ReturnedRows(returning.table, returning.of_written, values)
-        self._n_rows = 0
+        self._counts = Counter[str]()
 
     def begin(self, no_foreign: Sequence[Column]) -> None:
         """Evaluate the list on no rows, which determines its types and reports errors in them."""
@@ -52,12 +53,13 @@ class MergeResult:
 
     def add(self, old: Columns | None, new: Columns | None, foreign: Sequence[Column], n_rows: int) -> None:
         """See `ReturnedRows.add`."""
-        self._n_rows += n_rows
+        self._counts["delete" if new is None else "insert" if old is None else "update"] += n_rows
         (self._deleted if new is None else self._written).add(old, new, foreign, n_rows)
 
     def at(self, position: int) -> WriteResult:
         """Return the statement's result."""
-        result = self._written.result(position, self._n_rows)
+        plain = self._written.result(position, self._counts.total())
+        result = MergeWriteResult(*astuple(plain), tuple(self._counts.items()))
         written, deleted = result.returned, self._deleted.result(position, 0).returned
         if written is None or deleted is None:
             return result

@@ -245,6 +245,8 @@ def test_the_counters_of_a_database(own):
     with client.cursor().copy("COPY c FROM STDIN") as copy:
         copy.write("3\n")
     client.execute("UPDATE c SET a = %s WHERE a > 1", [5])
+    client.execute("""MERGE INTO c USING (VALUES (5), (6)) AS s (a) ON s.a = c.a
+        WHEN MATCHED THEN UPDATE SET a = 7 WHEN NOT MATCHED THEN INSERT VALUES (8)""")
     for query in ("BEGIN", "DELETE FROM c WHERE a = 1", "ROLLBACK", "SELECT pg_advisory_lock(1)"):
         client.execute(query)
     other.execute("SELECT pg_advisory_lock(2)")
@@ -254,7 +256,7 @@ def test_the_counters_of_a_database(own):
     query = """SELECT numbackends, xact_commit, xact_rollback, tup_inserted, tup_updated, tup_deleted,
         deadlocks, sessions, sessions_killed, session_time > active_time
         FROM pg_stat_database WHERE datname = 'd'"""
-    assert own.rows(query) == [(1, 6, 3, 3, 2, 1, 1, 2, 1, True)]
+    assert own.rows(query) == [(1, 7, 3, 4, 4, 1, 1, 2, 1, True)]
     own.admin.execute("DROP DATABASE d WITH (FORCE)")
     own.admin.execute("CREATE DATABASE d")
     assert not any(own.rows(query)[0])

@@ -92,6 +92,8 @@ def test_parameters_literals_and_prepared_statements(placed, referee):  # noqa: 
         connection.execute("DEALLOCATE upsert; BEGIN READ ONLY")
         tags.append(outcome(connection, UPSERT.format(1, 1, 5, "NULL", "NULL")))
         connection.execute("ROLLBACK")
+        recursive = f"WITH RECURSIVE r AS (SELECT 1) {UPSERT.format(1, 1, 5, 'NULL', 'NULL')}"
+        assert outcome(connection, recursive) == "42601"
         return tags, outcome(connection, "SELECT * FROM stock")
 
     expected = observed(referee)

@@ -320,7 +320,8 @@ class Executor:
                 self.streams.append(pages)
                 return Result(plan.translated.tag, plan.fields, (), pages.indexes, True, pages=pages)
             return Result(plan.translated.tag, plan.fields, outcome, range(len(outcome)), kind == "query")
-        self.activity.counts[kind] += outcome.affected
+        for action, n_rows in outcome.by_action if kind == "merge" else ((kind, outcome.affected),):
+            self.activity.counts[action] += n_rows
         verb, rows = "INSERT 0" if kind == "insert" else plan.translated.tag, outcome.returned
         tag = f"{verb} {outcome.affected}"
         if rows is None:
