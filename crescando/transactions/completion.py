@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from crescando.client.futures.waiting import Steps
 from crescando.errors import (
+    ConflictError,
     ReadCancelledError,
     ReadLostError,
     RefusedError,
@@ -54,5 +55,5 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
         raise (
             error if is_same and isinstance(error, RefusedError) else schema_conflict(used, catalog)
         ) from None
-    except (ReadLostError, ReadCancelledError) as error:
+    except (ConflictError, ReadLostError, ReadCancelledError) as error:
         raise work.translated(error) from None

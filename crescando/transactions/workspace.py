@@ -13,6 +13,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
 from crescando.errors import (
+    LOCKED,
     ConflictError,
     ReadCancelledError,
     ReadLostError,
@@ -244,10 +245,15 @@ class Workspace:
             return SnapshotExpiredError(str(error), in_transaction=True)
         if isinstance(error, ReadLostError):
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
+        used = [each.layout.schema for each in self.overlays.values()]
         if isinstance(error, SchemaChanged) or is_contention(error):
-            return schema_conflict(
-                [each.layout.schema for each in self.overlays.values()], self.backend.catalog()
-            )
+            return schema_conflict(used, self.backend.catalog())
+        if isinstance(error, ConflictError):  # Storage gives one reason for all locks.
+            for each in used:
+                if each.fence and f"{LOCKED}: {each.name!r}" in str(error):
+                    return ConflictError(
+                        f"table {each.name!r} is locked by a large write; run the transaction again"
+                    )
         return error
 
 
