@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from itertools import count
@@ -339,6 +340,33 @@ def test_a_transaction_learns_that_a_merge_has_locked_its_table():
             assert reached.wait(60)
             with pytest.raises(ConflictError, match="locked by a large write"):
                 during.commit()
+            with (
+                pytest.raises(ConflictError, match="locked by a large write"),
+                store.session("late").begin() as late,
+            ):
+                late.sql("UPDATE t SET n = 1 WHERE id = 1")
         large.result()
         with pytest.raises(ConflictError, match="locked by a large write"):
             after.commit()
+
+
+def test_actions_update_rows_that_are_already_staged(merges):
+    key = "INT REFERENCES staff ON UPDATE CASCADE ON DELETE SET NULL"
+    with crescando.open(storages=2) as store:
+        store.sql(f"CREATE TABLE staff (id INT PRIMARY KEY, name TEXT, boss {key})")
+        store.sql(f"CREATE TABLE mail (sender {key}, receiver {key})")
+        store.sql("INSERT INTO staff SELECT i, 'old', nullif(i / 2, 0) FROM generate_series(1, 40) AS i")
+        store.sql("INSERT INTO mail SELECT a.id, b.id FROM staff a, staff b WHERE a.id + b.id IN (9, 41)")
+        staff, mail = (store.sql(f"SELECT * FROM {each}").rows() for each in ("staff", "mail"))
+        with all_large():
+            store.sql("UPDATE staff SET id = id + 1, name = 'new' FROM (SELECT 4 AS n) s WHERE id > n")
+            store.sql("DELETE FROM staff WHERE id BETWEEN 15 AND 25")
+
+        def moved(key):
+            return None if key is None or 14 <= key <= 24 else key + (key > 4)
+
+        expected = [(moved(x), "new" if x > 4 else "old", moved(boss)) for x, _, boss in staff if moved(x)]
+        assert Counter(store.sql("SELECT * FROM staff").rows()) == Counter(expected)
+        assert Counter(store.sql("SELECT * FROM mail").rows()) == Counter(tuple(map(moved, x)) for x in mail)
+        assert merges.call_count == 2
+        assert is_tidy(store)

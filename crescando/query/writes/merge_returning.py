@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import asdict, replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import MergeWriteResult, WriteResult
@@ -59,7 +59,7 @@ class MergeResult:
     def at(self, position: int) -> WriteResult:
         """Return the statement's result."""
         plain = self._written.result(position, self._counts.total())
-        result = MergeWriteResult(*astuple(plain), tuple(self._counts.items()))
+        result = MergeWriteResult(**asdict(plain), by_action=tuple(self._counts.items()))
         written, deleted = result.returned, self._deleted.result(position, 0).returned
         if written is None or deleted is None:
             return result

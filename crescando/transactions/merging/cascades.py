@@ -1,8 +1,9 @@
-"""Run the referential actions of a merge, level by level, on the stored rows of the referencing tables."""
+"""Run the referential actions of a merge, level by level, on the rows of the referencing tables."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
 import numpy as np
 from msgspec.structs import replace
@@ -11,7 +12,8 @@ from crescando.catalog.constraints import ForeignKey
 from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.defaults import default_column, default_expression
-from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
+from crescando.client.integrity.key_changes import Columns, HashBag, Hashes, hashes_of, positions_in
+from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.statement.shape import Column
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import null_column
@@ -28,8 +30,8 @@ def run_actions(
 ) -> None:
     """Stage what the actions of some foreign keys change.
 
-    All deletes come first, so that no deleted row is also updated. Raises `UnmergeableError` if two actions
-    update one row, since the second would not see the result of the first, or if they have too many levels.
+    All deletes come first, so that no deleted row is also updated. Raises `UnmergeableError` if they have
+    too many levels; see also `TableChanges.amend`.
     """
     deleting, updating = list[_Action](), list[_Action]()
     for table, key in (each for each in links if each.table in changes):
@@ -45,8 +47,6 @@ def run_actions(
                 raise UnmergeableError
             for each in due:
                 each.run(stored(each.child.table.name))
-                if each.child.updated_rows.has_repeats:
-                    raise UnmergeableError
 
 
 class _Action:
@@ -72,22 +72,27 @@ class _Action:
         wanted, self._handled = lost[positions_in(self._handled, lost) < 0], lost
         is_deleting = self._is_delete and self._action == "cascade"
         new_values = None if is_deleting else self._new_values()
+        if new_values is not None and self.child.is_amendable:
+            self.child.amend(self._key.columns, partial(self._have_any, wanted), new_values)
         for rows in self._referencing(stored, wanted):
             if new_values is None:
                 self.child.delete(rows.columns)
             else:
                 self.child.update(rows.columns, new_values(rows))
 
+    def _have_any(self, wanted: Hashes, rows: Columns) -> Mask:
+        hashes, is_complete = self.child.keys[self._key.columns].of_rows(rows)
+        return is_complete & (positions_in(wanted, hashes) >= 0)
+
     def _referencing(self, stored: StoredRows, wanted: Hashes) -> Iterator[Rows]:
-        """Yield the rows that have one of some values, and have not been deleted."""
-        child, key = self.child, self.child.keys[self._key.columns]
-        deleted, names = child.deleted_rows.ascending().copy(), child.old_columns
+        """Yield the rows that have one of some values, and have been neither deleted nor updated."""
+        child, names = self.child, self.child.old_columns
+        changed = np.sort(np.concatenate([child.deleted_rows.ascending(), child.updated_rows.ascending()]))
         for page in stored.pages(names):
             rows = Rows(dict(zip(names, page, strict=True)))
-            hashes, is_complete = key.of_rows(rows.columns)
-            rows = rows.keep(is_complete & (positions_in(wanted, hashes) >= 0))
-            if len(rows) and len(deleted):
-                rows = rows.keep(positions_in(deleted, child.row_hashes(rows.columns)) < 0)
+            rows = rows.keep(self._have_any(wanted, rows.columns))
+            if len(rows) and len(changed):
+                rows = rows.keep(positions_in(changed, child.row_hashes(rows.columns)) < 0)
             if len(rows):
                 yield rows
 

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 
 import numpy as np
 
-from crescando.catalog.constraints import Key
+from crescando.catalog.constraints import Key, Unique
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.claims import furthest_in, furthest_keys
 from crescando.client.execution.generated import formulas_of, generated_columns, nulls
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.integrity.checks import BoundCheck
-from crescando.client.integrity.key_changes import Columns, HashBag, Hashes, KeyChanges, columns_of, hashes_of
+from crescando.client.integrity.key_changes import (
+    Columns,
+    HashBag,
+    Hashes,
+    KeyChanges,
+    columns_of,
+    hashes_of,
+    positions_in,
+)
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import ranges_of_table
@@ -24,7 +33,8 @@ from crescando.errors import RowsRejectedError
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.merging.effects import Footprint
-from crescando.transactions.merging.staging import StagingArea, StagingTable
+from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
 
 
 class TableChanges:
@@ -38,6 +48,8 @@ class TableChanges:
         The `row_hashes` of those rows.
     moved_values : dict
         For each referenced key whose updates cascade, the pages of its old and new values.
+    is_amendable : bool
+        Whether `amend` may be needed.
     identity_keys : dict
         By column id, the furthest inserted value of each identity column.
     """
@@ -62,9 +74,12 @@ class TableChanges:
         # Keys are staged even where they do not change, so that an error can report their values.
         staged = {*self._key, *table.key_columns, *self._effects.assigned}
         staged = staged.union(*map(columns_of, self.keys)) if self._effects.assigned else staged
-        self.staged: StagingTable = area.create(
-            keyed, keyed.column_names if self._inserts else staged, DataType.INT8
-        )
+        self.is_amendable = footprint.amends_rows(table.name)
+        staged = staged.union(self.old_columns) if self.is_amendable else staged
+        names = keyed.column_names if self._inserts else staged
+        self._area, self._new_staging = area, partial(area.create, keyed, names, DataType.INT8)
+        self.staged: StagingTable = self._new_staging()
+        self._referenced = {key.references for _, key in footprint.referenced if key.table == table.name}
 
     def row_hashes(self, rows: Columns) -> Hashes:
         """Return a hash of each row's `identifying_key`."""
@@ -77,9 +92,7 @@ class TableChanges:
 
     def update(self, old: Columns, values: Columns) -> Columns:
         """Stage new values in the types of their columns; return the `old` columns as they become."""
-        n_rows, new = len(Rows(old)), {**old, **values}
-        new |= generated_columns(self._formulas, new, n_rows)
-        self._verify(new, self._effects.assigned, old)
+        new = self._completed(old, values)
         self.updated_rows.add(self.row_hashes(old))
         self._note(old, new)
         if self._moves:
@@ -110,6 +123,51 @@ class TableChanges:
         """Add the values of complete rows to `identity_keys`."""
         furthest = {x.id: furthest_in(x, rows[x.name]) for x in self.table.columns if x.identity}
         self.identity_keys = furthest_keys(self.table, self.identity_keys, furthest)
+
+    def amend(
+        self, names: Sequence[str], matches: Callable[[Columns], Mask], values: Callable[[Rows], Columns]
+    ) -> None:
+        """Assign `values` to the new versions of rows that `matches` selects by the columns `names`.
+
+        Staged rows cannot be updated, so all of them move to a new table.
+        """
+
+        def selected(page: Columns) -> Mask:
+            is_selected: Mask = (page[TAG].values != Action.DELETE) & matches(page)
+            return is_selected
+
+        earlier = self.staged
+        if not (earlier.n_rows and any(selected(page).any() for page in earlier.pages([*names, TAG]))):
+            return
+        self.staged = self._new_staging()
+        self._area.require_on_all_processes([self.staged])
+        plain: list[Key] = [each for each in self.keys if not isinstance(each, Unique)]
+        gained = {each: self.keys[each].gained.ascending().copy() for each in plain}
+        for page in earlier.pages(earlier.schema.column_names):
+            kept, amended = Rows(page).keep(~(is_selected := selected(page))), Rows(page).keep(is_selected)
+            if len(kept):
+                self.staged.write(kept.columns, kept.columns[TAG])
+            if len(amended):
+                new = self._completed(amended.columns, values(amended))
+                self._require_unobserved(amended.columns, new, gained)
+                for changes in self.keys.values():  # No referenced key changes, so `moved_values` stay.
+                    changes.note(amended.columns, new)
+                self.staged.write(new, new[TAG])
+
+    def _require_unobserved(self, old: Columns, new: Columns, gained: Mapping[Key, Hashes]) -> None:
+        """Raise `UnmergeableError` if a key changes whose intermediate value may cascade or be verified."""
+        for key, ascending in gained.items():
+            before, after = (self.keys[key].of_rows(each)[0] for each in (old, new))
+            replaced = before[before != after]
+            if len(replaced) and (key in self._referenced or (positions_in(ascending, replaced) >= 0).any()):
+                raise UnmergeableError
+
+    def _completed(self, old: Columns, values: Columns) -> Columns:
+        """Return updated rows with their generated columns, or raise the error of an invalid one."""
+        new = {**old, **values}
+        new |= generated_columns(self._formulas, new, len(Rows(old)))
+        self._verify(new, self._effects.assigned, old)
+        return new
 
     def _only_key(self, rows: Columns) -> Columns:
         return {name: rows[name] for name in (*self._key, *self.table.key_columns)}

@@ -67,6 +67,9 @@ class Footprint:
     ) -> None:
         self.catalog, self.target, self._sources = catalog, target, sources
         self.effects = {target: effects}
+        self._has_own_values = bool(effects.assigned or effects.inserts)
+        self._updaters: dict[str, set[tuple[ForeignKey, str]]] = {}
+        """By table, the actions that can update its rows."""
         self._add_actions()
         self.uniques = [(x, each) for x in self.effects for each in self._gaining_uniques(x)]
         self.referencing = [
@@ -87,7 +90,6 @@ class Footprint:
 
     def _add_actions(self) -> None:
         """Extend the effects until no action or generated column adds any."""
-        has_own_values = bool(self.effects[self.target].assigned or self.effects[self.target].inserts)
         n_before = -1
         while n_before < (n_effects := sum(len(x.assigned) + x.deletes for x in self.effects.values())):
             n_before = n_effects
@@ -102,13 +104,16 @@ class Footprint:
                 on_update = "" if parent.assigned.isdisjoint(key.references) else key.on_update
                 if WRITING_ACTIONS.isdisjoint((on_delete, on_update)):
                     continue
-                if table == self.target and has_own_values:
-                    raise UnmergeableError  # An action would have to see the statement's new rows.
+                if table == self.target and self._has_own_values and on_delete == "cascade":
+                    raise UnmergeableError  # It would have to withdraw staged rows.
                 child = self.effects.setdefault(table, Effects())
                 child.deletes |= on_delete == "cascade"
                 if on_update in WRITING_ACTIONS or on_delete in ("set null", "set default"):
                     child.assigned.update(key.columns)
                     child.read.update(key.columns)
+                    updaters = self._updaters.setdefault(table, set())
+                    updaters.update([(key, "delete")] if on_delete in ("set null", "set default") else [])
+                    updaters.update([(key, "update")] if on_update in WRITING_ACTIONS else [])
 
     def _gaining_uniques(self, name: str) -> Iterator[Unique]:
         table, effects = self.catalog[name], self.effects[name]
@@ -121,6 +126,10 @@ class Footprint:
         """Return whether the updates of a table assign a key, and so must delete and insert their rows."""
         table = self.catalog[name]
         return not self.effects[name].assigned.isdisjoint((*table.key_columns, *table.global_key))
+
+    def amends_rows(self, name: str) -> bool:
+        """Return whether an action can update a row that the statement or another action has written."""
+        return len(self._updaters.get(name, ())) + (name == self.target and self._has_own_values) > 1
 
     def checks(self, name: str) -> list[Constraint]:
         """Return the constraints with a `row_condition` that the rows of a table can come to violate."""
@@ -141,6 +150,8 @@ class Footprint:
         if self.moves_rows(name):
             return table.column_names
         needed = {*identifying_key(table), *table.key_columns}.union(*map(columns_of, self.keys(name)))
+        if self.amends_rows(name):  # Each writer assigns only some of these.
+            needed |= effects.assigned
         if effects.assigned:
             needed = needed.union(*(each.columns for each in self.checks(name)))
             needed = needed.union(*(columns_in(table.column(each).generated) for each in effects.assigned))

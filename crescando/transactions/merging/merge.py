@@ -131,9 +131,7 @@ class Merge:
         self.supplied: Collection[int] = ()
         """The ids of the identity columns in which the statement has supplied values."""
         self.check = partial(change.keep_alive, area)
-        staging = [each.staged.schema.id for each in self._changes.values()]
-        if not change.result(change.backend.are_on_all_processes(staging)):
-            raise UnmergeableError
+        area.require_on_all_processes([each.staged for each in self._changes.values()])
 
     @cached_property
     def _pinned(self) -> Pinned:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -16,8 +16,10 @@ from crescando.client.execution.locks import UNLOCK_TIMEOUT_S, result_steps
 from crescando.client.futures.waiting import wait
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, RowsRejectedError
+from crescando.expressions.expression import col
 from crescando.expressions.values.columns import null_column
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.transactions.merging.errors import UnmergeableError
 from crescando.types import HIDDEN
 
 TAG = f"{HIDDEN}tag"
@@ -66,6 +68,13 @@ class StagingTable:
                 raise
             load.commit([receipt], self._change.left_s)
 
+    def pages(self, names: Sequence[str]) -> Iterator[dict[str, Column]]:
+        """Publish the rows, and yield some of their columns."""
+        self.publish()
+        with self._change.pin([self.schema.name]) as pinned:
+            for page in self._change.pages(pinned, self.schema.name, list(map(col, names))):
+                yield dict(zip(names, page, strict=True))
+
 
 class StagingArea:
     """Creates staging tables in a draft of the catalog, which `close` discards."""
@@ -95,6 +104,12 @@ class StagingArea:
         catalog = change.result(change.backend.stage(self._owner, tables=[schema]))
         self._tables.append(StagingTable(change, catalog.table(name)))
         return self._tables[-1]
+
+    def require_on_all_processes(self, tables: Collection[StagingTable]) -> None:
+        """Raise `UnmergeableError` if a routing plug-in keeps one of some tables from a storage process."""
+        ids = [each.schema.id for each in tables]
+        if not self._change.result(self._change.backend.are_on_all_processes(ids)):
+            raise UnmergeableError
 
     def keep_alive(self) -> None:
         """See `StagingTable.keep_alive`. A selective query can take longer than a lease to find a page."""

@@ -42,7 +42,8 @@ class Scenario:
     def _as_key(self, number):
         return f"({number})::{self._key}"
 
-    def definitions(self):
+    def definitions(self, *, in_transactions=False):
+        """In a transaction, PostgreSQL can check a table's reference to itself before it cascades."""
         random, key = self._random, self._key
 
         def references(table, column="id"):
@@ -50,6 +51,11 @@ class Scenario:
                 return ""
             actions = f"ON DELETE {random.choice(_ACTIONS)} ON UPDATE {random.choice(_ACTIONS)}"
             return f"REFERENCES {table} ({column}) {actions}"
+
+        def references_without_deletes(table):
+            """Return a second key on some rows, whose outcome does not depend on the order of the actions."""
+            on_update = random.choice(["CASCADE", "CASCADE", "SET NULL", ""])
+            return on_update and f"REFERENCES {table} (id) ON DELETE SET NULL ON UPDATE {on_update}"
 
         def key_of(table):
             return "UNIQUE" if table in self._keyless else "PRIMARY KEY"
@@ -59,10 +65,12 @@ class Scenario:
         yield f"""CREATE TABLE items (
             id {key} {key_of("items")}, code int {"UNIQUE" if self._has_unique_code else ""},
             n int NOT NULL DEFAULT 7 CHECK (n >= 0), twice bigint GENERATED ALWAYS AS (2 * n::bigint) STORED,
-            price numeric(8, 2) DEFAULT 1.5, name varchar(30), grp int {references("groups")})"""
+            price numeric(8, 2) DEFAULT 1.5, name varchar(30), grp int {references("groups")},
+            boss {key} {references_without_deletes("items")})"""
         if self._has_unique_name:
             yield "CREATE UNIQUE INDEX ON items (lower(name)) WHERE code > 10"
-        yield f"CREATE TABLE parts (id int {key_of('parts')}, item {key} DEFAULT '1' {references('items')})"
+        yield f"""CREATE TABLE parts (id int {key_of("parts")}, item {key} DEFAULT '1' {references("items")},
+            spare {key} {references_without_deletes("items")})"""
         note_key, copies = ("", (0, 0, 1)) if "notes" in self._keyless else ("PRIMARY KEY", (0, 1))
         yield f"CREATE TABLE notes (id int {note_key}, part int {references('parts')}, body text)"
         yield "CREATE TABLE bag (n int, m int DEFAULT 4, label varchar(8), price numeric(6, 2))"
@@ -72,6 +80,9 @@ class Scenario:
         yield f"""INSERT INTO items (id, code, n, name, grp)
             SELECT {self._as_key("i")}, nullif(i, 5), i, 'Item ' || nullif(i, 9), nullif(i % 8, 3) {series}"""
         yield f"INSERT INTO parts SELECT i, {self._as_key('nullif(i / 2 + 1, 4)')} {series} WHERE i % 5 > 1"
+        if not in_transactions:
+            yield f"UPDATE items SET boss = {self._as_key('nullif(n / 3, 0)')}"
+        yield f"UPDATE parts SET spare = {self._as_key('nullif(id / 2 + id % 2, 9)')}"
         yield f"INSERT INTO notes SELECT 2 * id + i, id, 'note' FROM parts, unnest(ARRAY{list(copies)}) AS i"
         yield """INSERT INTO bag SELECT nullif(i % 10, 7), nullif(i % 4, 0), nullif('b' || i % 2, 'b0')
             FROM generate_series(1, 50) AS i"""

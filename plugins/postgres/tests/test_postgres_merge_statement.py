@@ -37,7 +37,7 @@ def play(seed, ours, theirs, *, in_transactions):
         for query in (f"SELECT * FROM {table}" for table in TABLES):
             assert outcome(ours, query) == outcome(theirs, query), (seed, statement, query)
 
-    for statement in scenario.definitions():
+    for statement in scenario.definitions(in_transactions=in_transactions):
         execute(statement)
     for number in range(N_STATEMENTS // 3):
         if in_transactions:

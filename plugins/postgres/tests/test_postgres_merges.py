@@ -87,7 +87,7 @@ def play(seed, ours, theirs):
             assert outcome(ours, query) == outcome(theirs, query), (seed, statement, query)
 
 
-@quick_cases("*-merged", "one-small", "three-small")
+@quick_cases("one-*", "three-*", "reference-merged", "tenant-merged", "range-merged")
 @pytest.mark.parametrize("path", PATHS)
 def test_rows_counts_and_errors_are_equal(placed, referee, path, request):  # noqa: F811
     first = N_SEEDS * LAYOUTS.index(request.node.callspec.params["placed"])
