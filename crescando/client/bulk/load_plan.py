@@ -153,19 +153,23 @@ class LoadPlan:
     def locked_tables(self, catalog: Mapping[str, TableSchema]) -> dict[str, Fence | None]:
         """Return the tables whose locks the routers require; they judge by the columns of the chunks.
 
-        Of a related table, only the columns of the foreign keys must stay unchanged.
+        Only the columns on which the validation depends must stay unchanged.
         """
         rules = load_rules(self.table, self.write, self.rule, self.stored, replaces=self.rules.replaces)
         locked: dict[str, Fence | None] = {}
         for name, table in sorted(catalog.items()):
             if table.id == self.table.id:
-                locked[name] = None
+                locked[name] = None if self.is_resolved else Fence(self._compared_ids())
             elif name in rules.related:
                 referencing = {x for each in rules.references if each.table == name for x in each.key.columns}
                 keys = (x for x in rules.constraints if isinstance(x, ForeignKey) and x.table == name)
                 names = referencing.union(*(each.references for each in keys))
                 locked[name] = Fence(tuple(x.id for x in table.columns if x.name in names), not referencing)
         return locked
+
+    def _compared_ids(self) -> tuple[int, ...]:
+        ids = {self.table.column(name).id for name in (*self.needed, *self.table.declared_key)}
+        return tuple(sorted(ids.union(() if self.replace_where is None else self.replace_where.columns)))
 
     @property
     def needs_lock(self) -> bool:

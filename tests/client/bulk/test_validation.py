@@ -92,6 +92,25 @@ def test_only_writes_that_could_orphan_its_rows_wait_in_a_referenced_table(store
         results[2].result()
 
 
+def test_an_update_of_another_column_passes_a_commit_and_is_kept(store, monkeypatch):
+    store.sql("ALTER TABLE child ADD visits INT")
+    store.sql("INSERT INTO child VALUES (1, 1, 1, 0), (2, 2, 2, 0)")
+    steps, waiting = validation.Validation.steps, []
+
+    def write_while_locked(self):
+        with store.session("other") as other:
+            other.sql("UPDATE child SET visits = visits + 1", timeout_s=10)
+        waiting.append(store.table("child").update("id = 2", {"code": 7}))
+        return steps(self)
+
+    monkeypatch.setattr(validation.Validation, "steps", write_while_locked)
+    rows = children([1], [7])
+    assert load(store, "child", rows, write="upsert", columns=list(rows)).updated == 1
+    with pytest.raises(ConstraintError):
+        waiting[0].result()
+    assert store.sql("SELECT code, visits FROM child ORDER BY id").rows() == [(7, 1), (2, 1)]
+
+
 def test_an_interrupted_read_starts_the_validation_again(store, monkeypatch):
     next_page, faults = paging.Pages.next, ["lost", "lost"]
 
