@@ -88,7 +88,7 @@ def bind_replace_where(
     """Validate these arguments of `Session.begin_load`, and bind the predicate if there is one."""
     expression = predicate_of(where, 0, table.column_names)
     if expression is None:
-        if params:
+        if len(params):
             raise StatementError("params applies only to replace_where; omit it")
         return None
     if write not in ("insert", "overwrite") or rule != "fail":
@@ -103,7 +103,7 @@ def bind_replace_where(
     shape = Shape(Kind.DELETE, table.id, table.version, plan.shape.where)
     timeless = fill(plan.slots, {**values, NOW.key: AssumedUtc.fromtimestamp(0, dt.UTC)})
     shown = where if isinstance(where, str) else repr(expression)
-    if params:
+    if len(params):
         shown += f" with {params!r}"
     return ReplaceWhere(
         Deletion(shape, tuple(slot.stored for slot in plan.slots)).encode(),

@@ -5,6 +5,7 @@ from itertools import count
 from random import Random
 from shutil import copytree
 
+import numpy as np
 import pytest
 
 import crescando
@@ -311,3 +312,11 @@ def test_a_file_replaces_the_matching_rows(store, tmp_path):
     path.write_text("id,day,tag\n3,1,b\n")
     assert "deleted 1 row " in str(crescando.load_file(store, path, table, replace_where="day = 1"))
     assert stored(store, table) == [(2, 2, "a"), (3, 1, "b")]
+
+
+def test_its_parameters_can_be_an_array():
+    with crescando.open() as store:
+        store.sql("CREATE TABLE days AS SELECT g AS day FROM generate_series(1, 4) g")
+        options = {"replace_where": "day = ? OR day = ?", "params": np.array([2, 3])}
+        with store.begin_load("days", job="reload", **options) as load:
+            assert load.commit([store.stage(load.ticket, 0, 0).finish()]).deleted == 2
