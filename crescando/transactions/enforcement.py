@@ -31,7 +31,7 @@ from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
-from crescando.errors import GlobalKeyError, RowsRejectedError, TransactionTooLargeError
+from crescando.errors import ConstraintError, GlobalKeyError, RowsRejectedError, TransactionTooLargeError
 from crescando.expressions.values.fitting import fitted_column, fitted_value
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
@@ -291,13 +291,16 @@ class Enforcement:
         # Starting the reads first lets them share a round trip and a scan.
         for overlay, constraint, new_values in unique:
             probe_of(overlay, constraint.key).start(new_values)
-        for link, values in linked.items():
-            if values and self.deferred.applies_to(*link):
-                self.deferred.add(*link, values)
-            elif values:
-                yield from self._verify_references(link, values)
-        for overlay, constraint, new_values in unique:
-            yield from _verify_unique(overlay, constraint, new_values)
+        try:
+            for link, values in linked.items():
+                if values and self.deferred.applies_to(*link):
+                    self.deferred.add(*link, values)
+                elif values:
+                    yield from self._verify_references(link, values)
+        except ConstraintError:
+            yield from _verify_uniques(unique)  # As in PostgreSQL, a duplicate is reported first.
+            raise
+        yield from _verify_uniques(unique)
 
     def _verify_references(
         self, link: _Link, values: Mapping[Values, bool], *, is_late: bool = False
@@ -345,6 +348,11 @@ def _lock_vacated(overlay: Overlay, unique: Unique, changes: list[_NetChange], *
         for name in overlay.layout.lock_names(unique.key, _moved(overlay, unique.key, changes)):
             if not locker.try_acquire(name, LockStrength.UPDATE) and waits:
                 yield from locker.acquire(name, LockStrength.UPDATE)
+
+
+def _verify_uniques(keys: Iterable[tuple[Overlay, Unique, list[Values]]]) -> Steps[None]:
+    for overlay, unique, values in keys:
+        yield from _verify_unique(overlay, unique, values)
 
 
 def _verify_unique(overlay: Overlay, unique: Unique, values: Sequence[Values]) -> Steps[None]:

@@ -103,3 +103,13 @@ def test_a_merge_that_forgets_removed_values_is_found(placed, referee, monkeypat
     monkeypatch.setattr(key_changes.KeyChanges, "note", lambda self, _, new: new and note(self, None, new))
     with all_large(), pytest.raises(AssertionError):
         list(map(play, range(10), repeat(placed), repeat(referee)))
+
+
+@pytest.mark.parametrize("placed", ["one"], indirect=True)
+@pytest.mark.parametrize("path", PATHS)
+def test_a_duplicate_is_reported_before_a_broken_reference(placed, path):
+    placed.execute("CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE)")
+    placed.execute("CREATE TABLE child (code int REFERENCES parent (code))")
+    placed.execute("INSERT INTO parent VALUES (1, 1), (2, 2); INSERT INTO child VALUES (1)")
+    with PATHS[path]():
+        assert outcome(placed, "UPDATE parent SET code = 3") == "23505"
