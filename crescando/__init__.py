@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from crescando.backups.backup import backup, restore
     from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
     from crescando.client import agg
-    from crescando.client.bulk.load import Load, StagedPart
+    from crescando.client.bulk.load import Load
+    from crescando.client.bulk.staged_part import StagedPart
     from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
     from crescando.client.data.answer import Answer
     from crescando.client.data.inference import schema_from
@@ -134,7 +135,8 @@ __all__ = [
 
 _EXPORTS = {
     "catalog.constraints": "Check ForeignKey Identity Unique",
-    "client.bulk.load": "Load StagedPart",
+    "client.bulk.load": "Load",
+    "client.bulk.staged_part": "StagedPart",
     "client.bulk.tickets": "LoadOutcome LoadTicket PartReceipt",
     "client.data.answer": "Answer",
     "client.data.inference": "schema_from",

@@ -46,7 +46,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.handles": ("client.execution.handles",),
     "client.inference": ("client.data.inference",),
     "client.interactive": ("session.interactive",),
-    "client.load": ("client.bulk.load",),
+    "client.load": ("client.bulk.load", "client.bulk.staged_part"),
     "client.merging": ("client.execution.merge",),
     "client.outcome": ("client.execution.outcome",),
     "client.pending": ("client.futures.pending",),

@@ -29,7 +29,8 @@ from crescando._logs import get_logger
 from crescando._threads import Future
 from crescando.catalog.names import PUBLIC, namespace_of, resolve_name
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import convert_rows

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import begin_insertion, fill
 from crescando.client.alteration.definitions import Alteration
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
 from crescando.client.futures.waiting import TIMEOUT_S_MAX

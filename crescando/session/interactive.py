@@ -10,7 +10,8 @@ from crescando._arguments import former_arguments
 from crescando._signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.sql_types import SqlHandle, SqlResult

@@ -59,7 +59,8 @@ from crescando.transactions.retry import retrying, retrying_async
 from crescando.types import LoadId
 
 if TYPE_CHECKING:
-    from crescando.client.bulk.load import Load, StagedPart
+    from crescando.client.bulk.load import Load
+    from crescando.client.bulk.staged_part import StagedPart
     from crescando.client.bulk.tickets import (
         LoadRuleName,
         LoadTicket,
@@ -1009,7 +1010,7 @@ class Session:
         StatementError
             If an argument is invalid, or the table was recreated.
         """
-        from crescando.client.bulk.load import StagedPart
+        from crescando.client.bulk.staged_part import StagedPart
         from crescando.client.bulk.tickets import LoadTicket, check_ticket
 
         self._dispatcher.check_entry()

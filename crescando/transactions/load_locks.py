@@ -13,8 +13,8 @@ from itertools import repeat
 from typing import NamedTuple, TypeVar
 
 from crescando.catalog.constraints import Key
-from crescando.client.bulk.load import StagedPart
 from crescando.client.bulk.load_plan import LoadPlan
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps

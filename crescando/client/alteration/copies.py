@@ -13,8 +13,9 @@ from crescando.catalog.constraints import Identity
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.definitions import Alteration, has_new_rules
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
 from crescando.client.bulk.pin import Pinned
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows

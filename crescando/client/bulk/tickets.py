@@ -280,6 +280,13 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
     return tuple(name for name in schema.column_names if name in names)
 
 
+def plan_of(ticket: LoadTicket, schema: TableSchema) -> LoadPlan:
+    """Return the plan of a ticket's load."""
+    return LoadPlan(
+        schema, ticket.write, ticket.rule, ticket.columns, ticket.ignore_nulls, ticket.replace_where
+    )
+
+
 def with_job(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
     """Return the ticket with `job` and `epoch` filled in. They require a load begun with ``AT_COMMIT``."""
     if not isinstance(ticket, LoadTicket):

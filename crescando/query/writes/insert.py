@@ -10,8 +10,9 @@ import msgspec
 import numpy as np
 
 from crescando.catalog.constraints import Unique
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
 from crescando.client.bulk.rows import Rows
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.intake import TypedRows, fillable

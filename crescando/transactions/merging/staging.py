@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import begin_insertion
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S, result_steps
 from crescando.client.futures.waiting import wait

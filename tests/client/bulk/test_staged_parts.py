@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from crescando.client.bulk import load as load_module
-from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk import staged_part
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.execution import dispatcher as progress
 from crescando.client.execution.dispatcher import Dispatcher
@@ -88,7 +89,7 @@ class Slow:
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> Slow:
-    monkeypatch.setattr(load_module, "IN_FLIGHT_BYTES_MAX", 1)
+    monkeypatch.setattr(staged_part, "IN_FLIGHT_BYTES_MAX", 1)
     monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 1)
     monkeypatch.setattr("crescando.client.bulk.chunks.ROWS_MAX", 3)
     return Slow()

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.client.bulk.load import StagedPart
+from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.futures.waiting import Deadline
 from crescando.engine import guard
 from crescando.query.writes import insert
