@@ -66,8 +66,12 @@ class KeyTable:
 
     def find(self, words: Sequence[I64]) -> I64:
         """Return the row of each key, or -1."""
-        found = np.full(len(words[0]), -1)
-        at = ((words[0] >= self._low) & (words[0] <= self._high)).nonzero()[0]
+        is_within = (words[0] >= self._low) & (words[0] <= self._high)
+        if self._is_dense:
+            holders = self._slots.take(self._first_slots(words), mode="clip")
+            holders *= is_within
+            return np.subtract(holders, 1, dtype=np.int64)
+        found, at = np.full(len(words[0]), -1), is_within.nonzero()[0]
         slots = self._first_slots([each[at] for each in words])
         while len(at):
             holders = self._slots[slots].astype(np.int64) - 1

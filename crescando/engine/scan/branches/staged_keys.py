@@ -128,14 +128,24 @@ class StagedKeys(ABC):
         words = [key_words(Value(types[each], segment.data[each][rows])) for each in self._table.declared_ids]
         return [*words, segment.position[rows].view(np.int64)] if self._is_by_position else words
 
+    def _by_segment(self, rows: I64) -> Iterator[tuple[int, I64 | slice]]:
+        """Yield the index of each segment that has some of these rows, and where they are among them."""
+        if not len(rows):
+            return
+        first, last = self._starts.searchsorted([rows.min(), rows.max()], "right") - 1
+        if first == last:  # Rows are often staged in their stored order.
+            yield int(first), slice(None)
+            return
+        indexes = self._starts.searchsorted(rows, "right") - 1
+        for index in np.bincount(indexes).nonzero()[0].tolist():
+            yield index, (indexes == index).nonzero()[0]
+
     def take(self, column_id: int, rows: I64) -> Value:
         """Return a column of some rows."""
         kind = self._source.types[column_id]
         data, valid = np.empty(len(rows), PHYSICAL[kind]), None
-        indexes = self._starts.searchsorted(rows, "right") - 1
-        for index in np.bincount(indexes).nonzero()[0].tolist():
-            segment, at = self._segments[index], (indexes == index).nonzero()[0]
-            own = rows[at] - self._starts[index]
+        for index, at in self._by_segment(rows):
+            segment, own = self._segments[index], rows[at] - self._starts[index]
             data[at] = segment.data[column_id][own]
             if (bits := segment.valid.get(column_id)) is not None:
                 valid = np.ones(len(rows), np.bool_) if valid is None else valid
