@@ -2,7 +2,7 @@
 
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
 again and takes the values from lists, with the operator ``lookup``. Both run in one transaction. Outside a
-transaction, a statement with many rows is `merged` instead.
+transaction, a statement with many rows is a `lookup_join` or is `merged` instead.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from crescando.query.writes.handles import undone_on_failure
 from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.listed_rows import ListedRows
+from crescando.query.writes.lookup_join import run_lookup_join
 from crescando.query.writes.merged import matches_many, merged_or, run_merged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
@@ -111,9 +112,8 @@ class JoinedWrite(WritePlan):
             self.returning = (*identity, *returned.columns.values())
         # The selected columns are bound as ``c = c``; `_request` substitutes their values.
         unchanged = tuple((x.name, ColumnName(x.name)) for each in selected for x in each.columns)
-        template = Template(
-            self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
-        )
+        self.assignments = unchanged + self.coercing(constants)
+        template = Template(self._kind, None, assignments=self.assignments, returning=self.returning)
         self._binding = RequestBuilder(context.dispatcher, template, self.schema)
 
     def constants_request(self, values: ParamValues) -> Request:
@@ -131,6 +131,8 @@ class JoinedWrite(WritePlan):
             with suppress(TransactionTooLargeError):
                 return small(merging.LARGE_ROWS)
         with confirmed_errors():
+            if (result := run_lookup_join(self, run, params)) is not None:
+                return result
             return merged_or(partial(self._run_merged, run, params), partial(small, CHANGED_MAX))
 
     def keyed(self, run: StatementRun, catalog: Catalog) -> JoinedWrite:

@@ -44,6 +44,7 @@ class ListedRows:
         numbers_rows: bool,
     ) -> None:
         self._schema, self._numbers_rows = schema, numbers_rows
+        self._has_key = tuple(names) == schema.declared_key
         self._seed = int.from_bytes(dispatcher.nonce()[:7])
         self._bytes_max = dispatcher.home.backend.request_bytes_max
         self._refs = [ColumnRef(each.id, each.type) for each in map(schema.column, names)]
@@ -62,7 +63,7 @@ class ListedRows:
         return order[np.searchsorted(hashes[order], row_hashes(self._seed, self._with_occurrences(written)))]
 
     def restrict(self, request: Request, assigned: Sequence[Column]) -> Request:
-        """Restrict a write of all rows. The values of `assigned` replace those of its first assignments."""
+        """Restrict a write further. The values of `assigned` replace those of its first assignments."""
         if not self._numbers_rows:
             return self._request(request, self._refs, self._identity, assigned)
         *identity, numbers = self._identity
@@ -92,7 +93,7 @@ class ListedRows:
         where: Term | None
         if not len(hashes):
             where = parameter(False, DataType.BOOL)
-        elif schema.declared_key:
+        elif self._has_key:
             keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
             where, listed = TableLayout(schema).key_predicate(keys, seed)
             assert where is not None
@@ -100,6 +101,8 @@ class ListedRows:
             parameters += listed
         else:
             where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
+        if request.shape.where is not None:
+            where = condition("and", request.shape.where, where)
         assignments, all_keys = list(request.shape.assignments), None
         if OCCURRENCE in refs:
             assignments = [Assignment(x.column, drawn_separately(x.term)) for x in assignments]

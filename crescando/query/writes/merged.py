@@ -52,6 +52,7 @@ class QueriedWrite(Protocol):
     schema: TableSchema
     input: JoinedInput
     returned_terms: ReturnedTerms
+    assignments: tuple[tuple[str, Expr], ...]
 
     def with_coerced(self, params: Any) -> ParamValues:
         """Return the values of its parameters."""

@@ -7,7 +7,7 @@ has been lost. Nothing is visible before the commit, and the end of the client r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from copy import deepcopy
 from functools import cached_property, partial
@@ -257,7 +257,8 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
         change.require_support([catalog[name] for name in footprint.effects])
         with ExitStack() as stack:
             area = stack.enter_context(closing(StagingArea(change)))
-            with _without_transactions(change, footprint, statement.has_alternative):
+            written = [catalog[name] for name in footprint.fences()]
+            with without_transactions(change, written, may_give_up=statement.has_alternative):
                 tables = [replace(catalog[x], pending=(), fence=y) for x, y in footprint.fences().items()]
                 fenced = stack.enter_context(change.locking(tables))
             merge = Merge(change, footprint, fenced, area, stack.enter_context(ExitStack()))
@@ -283,8 +284,10 @@ def _footprint(catalog: Mapping[str, TableSchema], statement: MergedStatement) -
 
 
 @contextmanager
-def _without_transactions(change: LargeChange, footprint: Footprint, may_give_up: bool) -> Iterator[None]:
-    """Wait for the transactions that have locked rows of the tables. Later ones will wait for the fences."""
+def without_transactions(
+    change: LargeChange, tables: Iterable[TableSchema], *, may_give_up: bool
+) -> Iterator[None]:
+    """Wait for the transactions that have locked rows of some tables, and keep later ones waiting."""
     if not change.session.locking.is_default:
         yield
         return
@@ -298,8 +301,8 @@ def _without_transactions(change: LargeChange, footprint: Footprint, may_give_up
         if may_give_up:
             change.backend.call_later(PATIENCE_S, give_up)
         try:
-            for name in footprint.fences():
-                steps = locks.acquire(footprint.catalog[name], LockMode.SHARE_ROW_EXCLUSIVE)
+            for table in tables:
+                steps = locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE)
                 interruptibly(steps, lambda: change.check() if change.left_s else None, change.backend.flush)
         except (DeadlockError, LockNotAvailableError, ReadCancelledError):
             change.check()

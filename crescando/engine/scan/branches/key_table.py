@@ -68,9 +68,10 @@ class KeyTable:
         """Return the row of each key, or -1."""
         is_within = (words[0] >= self._low) & (words[0] <= self._high)
         if self._is_dense:
-            holders = self._slots.take(self._first_slots(words), mode="clip")
-            holders *= is_within
-            return np.subtract(holders, 1, dtype=np.int64)
+            numbers = self._slots.take(self._first_slots(words), mode="clip")
+            numbers *= is_within
+            rows: I64 = np.subtract(numbers, 1, dtype=np.int64)
+            return rows
         found, at = np.full(len(words[0]), -1), is_within.nonzero()[0]
         slots = self._first_slots([each[at] for each in words])
         while len(at):
