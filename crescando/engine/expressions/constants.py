@@ -19,6 +19,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.decimals import exceeds_precision
+from crescando.engine.expressions.searching import candidates
 from crescando.engine.expressions.values import Value, concatenate, from_column, interned
 from crescando.engine.kernels.string_codes import NO_MASK, codes_in_range
 from crescando.engine.statement.operations import Operations
@@ -65,7 +66,7 @@ class LookupTables:
             keys, value_indices = self._sorted[operation]
             if len(keys):
                 rows = np.flatnonzero((owners == operation) & key.known())
-                at = np.searchsorted(keys, wanted[rows], side="right") - 1
+                at = candidates(keys, wanted[rows])
                 indices[rows] = np.where(keys[at] == wanted[rows], value_indices[at], self._null)
         found = self._values.take(indices)
         found.error = key.error

@@ -10,6 +10,7 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask, key_intervals, order_keys
 from crescando.engine.expressions.constants import InLists
+from crescando.engine.expressions.searching import candidates
 from crescando.engine.expressions.values import Value
 
 
@@ -65,7 +66,5 @@ def _index(value: Value, lists: InLists, operation: int | None) -> tuple[I64, I6
 def _contains(ordered: I64, data: I64) -> Mask:
     if len(ordered) == 0:
         return np.zeros(data.shape, np.bool_)
-    index = np.searchsorted(ordered, data)
-    index[index == len(ordered)] = 0
-    found: Mask = ordered[index] == data
+    found: Mask = ordered[candidates(ordered, data)] == data
     return found
