@@ -66,7 +66,7 @@ VIOLATIONS = [
     ("DELETE FROM teams", "fans", "fans_team_fkey", ("blue",)),
     ("INSERT INTO fans VALUES ('red', 1), ('pink', 1)", "fans", "fans_team_fkey", ("pink",)),
     ("UPDATE players SET team = 2 WHERE id = 1", "players", "players_team_shirt_key", (2, 7)),
-    ("INSERT INTO players VALUES (4, 9, 1, NULL), (5, 1, 7, NULL)", "players", "players_team_fkey", (9,)),
+    ("INSERT INTO players VALUES (4, 9, 1, NULL), (5, 1, 8, NULL)", "players", "players_team_fkey", (9,)),
     ("REPLACE INTO players VALUES (1, 1, 7, 8)", "players", "players_coach_fkey", (8,)),
 ]
 
