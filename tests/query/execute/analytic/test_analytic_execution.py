@@ -52,13 +52,13 @@ def wait_for_queries(monkeypatch):
 
 
 def test_all_tables_are_read_at_one_position(store, monkeypatch):
-    read, other = extracts.read_pinned, store.session("other")
+    read, other = extracts.read_part, store.session("other")
 
     def read_after_a_write(*args):
         other.sql("UPDATE b SET n = n + 1000")
         return read(*args)
 
-    monkeypatch.setattr(extracts, "read_pinned", read_after_a_write)
+    monkeypatch.setattr(extracts, "read_part", read_after_a_write)
     store.table("a").update(None, "n = n + 1")
 
     assert store.sql(JOIN).rows() == [(62,)]
