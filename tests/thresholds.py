@@ -46,6 +46,7 @@ LOWERED = {
     "query.execute.query_handle": {"INLINE_ROWS_MAX": 4},
     "query.rewrite.flattening": {"_NODES_MAX": 32},
     "query.writes.insert": {"BUFFERED_ROWS_MAX": 4},
+    "query.writes.lookup_join": {"SOURCE_ROWS_MAX": 8},
     "query.writes.quantified": {"_BRANCHES_MAX": 2},
     "engine.scan.executors": {"PROGRAM_ROWS_MIN": 2},
     "engine.scan.joins.translations": {"STRINGS_MIN": 2},

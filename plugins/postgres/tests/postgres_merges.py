@@ -43,7 +43,10 @@ class Scenario:
         return f"({number})::{self._key}"
 
     def definitions(self, *, in_transactions=False):
-        """In a transaction, PostgreSQL can check a table's reference to itself before it cascades."""
+        """PostgreSQL checks an unchanged reference again if its transaction has already written the row.
+
+        Within one table, that can precede the cascade and fail, depending on the order of the rows.
+        """
         random, key = self._random, self._key
 
         def references(table, column="id"):

@@ -183,5 +183,6 @@ def test_a_run_commits_branches(monkeypatch):
 def test_a_fault_in_the_catch_up_is_found(monkeypatch):
     monkeypatch.setattr(StaleRows, "_on_update", lambda *_: None)
     with all_large():
-        verdicts = (BranchRun(seed).verdict(None) for seed in range(10))
+        # About one in four of the seeds without merges finds it.
+        verdicts = (BranchRun(seed).verdict(None) for seed in range(100) if seed % 4 >= 2)
         assert any(each.startswith("rows:") for verdict in verdicts for each in verdict.violations)
