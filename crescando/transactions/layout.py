@@ -68,6 +68,9 @@ Parts = tuple[int, ...] | ComputedKey
 FEW = 16
 """Above this many key lookups or writes on a table, `Overlay` combines them into bulk requests."""
 
+WRITTEN_KEYS_MAX = 128
+"""A write that lists up to this many keys looks them up, instead of testing all of the transaction's rows."""
+
 _KEY_CACHE_MAX = 256
 
 
@@ -193,7 +196,7 @@ class TableLayout:
     def named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
         """Return the primary keys that a request names, and the rest of its predicate.
 
-        Unless ``=`` or ``IN`` limits it to at most `FEW` keys, return None and the whole predicate.
+        Unless ``=`` or ``IN`` limits it to few keys, return None and the whole predicate.
         """
         last = self._last_named  # A statement asks several times in a row.
         if last[0] is not request:
@@ -219,7 +222,8 @@ class TableLayout:
         if plain and None not in (key := tuple(map(values.__getitem__, plain))):
             return [key], rest
         lists = [values[each.index] if each.many else (values[each.index],) for each in constants]
-        if not lists or math.prod(map(len, lists)) > FEW or any(None in each for each in lists):
+        n_keys_max = FEW if shape.kind is Kind.READ else WRITTEN_KEYS_MAX
+        if not lists or math.prod(map(len, lists)) > n_keys_max or any(None in each for each in lists):
             return None, shape.where
         for index, (column, parameter) in enumerate(zip(self._key, constants, strict=True)):
             if parameter.type is not column.type:

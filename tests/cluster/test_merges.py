@@ -27,6 +27,8 @@ from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
+from crescando.transactions.merging.staging import StagingTable
+from crescando.transactions.overlay import KeyedOverlay
 from tests.branches import all_large
 from tests.cluster.test_large_writes import eventually
 from tests.scale import quick_cases
@@ -370,3 +372,25 @@ def test_actions_update_rows_that_are_already_staged(merges):
         assert Counter(store.sql("SELECT * FROM mail").rows()) == Counter(tuple(map(moved, x)) for x in mail)
         assert merges.call_count == 2
         assert is_tidy(store)
+
+
+def test_a_joined_delete_needs_no_room_for_staged_rows():
+    full = MemoryFullError("no room")
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, k BIGINT)")
+        store.table("t").insert({"id": np.arange(24_000), "k": np.arange(24_000) % 2}).result()
+        store.sql("CREATE TABLE s AS SELECT 1 AS k")
+        with patch.object(StagingTable, "write", side_effect=full) as write:
+            assert store.sql("DELETE FROM t USING s WHERE t.k = s.k").affected == 12_000
+        assert write.called
+
+
+def test_an_upsert_that_repeats_a_key_looks_its_rows_up():
+    """Testing all earlier rows for each group of keys would take quadratic time."""
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
+        store.sql("CREATE TABLE child (id BIGINT REFERENCES t ON DELETE CASCADE)")
+        store.table("t").insert({"id": np.arange(20_001), "n": np.ones(20_001, int)}).result()
+        with patch.object(KeyedOverlay, "fetch", side_effect=AssertionError):
+            store.sql("INSERT INTO t SELECT id % 20000, 1 FROM t ON CONFLICT (id) DO UPDATE SET n = t.n + 1")
+        assert store.sql("SELECT sum(n), max(n) FROM t").rows() == [(40_002, 3)]

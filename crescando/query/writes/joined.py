@@ -21,6 +21,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
+    MemoryFullError,
     ReadFailedError,
     TableChangedError,
     TransactionTooLargeError,
@@ -148,6 +149,10 @@ class JoinedWrite(WritePlan):
         except ReadFailedError as error:
             current = self.rebound(run, run.dispatcher.catalog())
             if depends_on_rows(error) and current._failed_subqueries(run, params):
+                raise UnmergeableError from None
+            raise
+        except MemoryFullError:
+            if self._kind is Kind.DELETE:  # A transaction needs no room for staged rows.
                 raise UnmergeableError from None
             raise
 
