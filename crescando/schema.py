@@ -284,11 +284,21 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
 
     `rows` can have the encoded shape and parameters of a read. Even those writes then pass if they prove
     that none of their rows matches it, before or after.
+
+    A transaction's fence `is_lasting`, and can list the ids of its `forks` of the table. Every write must
+    then prove that its rows are the same in those, and change them there too.
     """
 
     columns: tuple[int, ...]
     admits_inserts: bool = False
     rows: tuple[bytes, bytes] | None = None
+    is_lasting: bool = False
+    forks: tuple[int, ...] = ()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it protects nothing, so that deletes pass too."""
+        return self.is_lasting and self.admits_inserts and not self.columns
 
 
 class TableSchema(msgspec.Struct, frozen=True, array_like=True):
@@ -352,6 +362,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         If not None, the lock admits the writes that satisfy these constraints, which its holder validates.
     fence : Fence or None
         With `pending`, the writes that wait nevertheless, because the holder's statement depends on them.
+    origin : int
+        In a transaction's own definition of a fork, the id of the table whose rows it will replace; else -1.
     """
 
     name: str
@@ -381,6 +393,12 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     global_key: tuple[str, ...] = ()
     pending: tuple[Constraint, ...] | None = None
     fence: Fence | None = None
+    origin: int = -1
+
+    @property
+    def shared_id(self) -> int:
+        """The id under which other sessions know the table, which names its locks and counters."""
+        return self.id if self.origin < 0 else self.origin
 
     @property
     def stable_id(self) -> int:
@@ -522,6 +540,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     def blocks_writes(self) -> bool:
         """Whether it has a lock for which all writes wait."""
         return self.locked_by is not None and self.pending is None
+
+    @property
+    def stops_transactions(self) -> bool:
+        """Whether it has a lock for which transactions wait, whatever rows they use."""
+        return self.blocks_writes if self.fence is None else not self.fence.is_lasting
 
     def unlocked(self) -> TableSchema:
         """Return the schema without its lock, its pending constraints and its fence."""

@@ -14,16 +14,14 @@ import pytest
 from crescando.client.bulk import staged_rows, stored_rows, validation
 from crescando.engine import preparing
 from crescando.engine.scan.branches import branch, matching, staged, staged_keys
-from crescando.transactions.merging import merge
+from crescando.transactions import write_paths
 
 
 @contextmanager
 def large_loads():
     """Validate every load in several shares, and read whole tables in pages for it."""
     with (
-        patch.multiple(
-            stored_rows, LISTED_MAX=0, HASHES_MAX=2, _is_long=lambda dispatcher, _: dispatcher.draft is None
-        ),
+        patch.multiple(stored_rows, LISTED_MAX=0, HASHES_MAX=2, _is_long=lambda *_: True),
         patch.object(staged_rows, "_n_shares", lambda _: 3),
         patch.object(validation, "LOOKUP_ROWS", 0),
     ):
@@ -44,7 +42,7 @@ def all_large(*, drops=False):
     with ExitStack() as stack:
         stack.enter_context(large_loads())
         stack.enter_context(patch.object(preparing, "LARGE_ROWS", 0))
-        stack.enter_context(patch.object(merge, "LARGE_ROWS", -1))
+        stack.enter_context(patch.object(write_paths, "LARGE_ROWS", -1))
         stack.enter_context(patch.multiple(staged_keys, STEP_ROWS=50, STRING_STEP_ROWS=20))
         stack.enter_context(patch.object(staged, "IN_PLACE_VALUES", 8))
         stack.enter_context(patch.object(matching, "SHARED_STRINGS_MAX", 2))

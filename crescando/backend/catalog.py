@@ -26,6 +26,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
+from crescando.protocol.branches import Waiting
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.catalog import EMPTY_CATALOG
@@ -210,6 +211,8 @@ class CatalogRequests(ConfigRequests):
             )
             if is_locked and waits and agenda.now_s() < end_s:
                 agenda.call_at(agenda.now_s() + LOCK_POLL_S, send)
+                if isinstance(message, ColumnMessage | DropTable):
+                    self._report_wait(message.name if isinstance(message, DropTable) else message.table)
             elif on_refused is not None and isinstance(completion.error, RefusedError):
                 on_refused(completion.error)
             elif completion.error is not None:
@@ -222,6 +225,14 @@ class CatalogRequests(ConfigRequests):
         self._schedule(start, done)
         self.catalog_changes.add(done)
         done.add_done_callback(self.catalog_changes.discard)
+
+    def _report_wait(self, name: str) -> None:
+        """Report a wait for a table, so that an idle transaction that has fenced it ends."""
+        if (table := self._tables.get(name)) is None:
+            self.refresh_catalog()
+            return
+        for process in list(self.core.reachable):
+            self._send_to(process, partial(Waiting, tables=(table.id,)), lambda _: None)
 
     def _adopt_sole_config(self) -> bool:
         """Cache the configuration without a request, if the only router runs in this process."""

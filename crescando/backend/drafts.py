@@ -12,7 +12,7 @@ from crescando._threads import Future
 from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
 from crescando.backend.driver import resolving
 from crescando.client.futures.promise import fail, resolve
-from crescando.engine.statement.shape import JoinShape
+from crescando.engine.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.protocol.commits import encode_writes
 from crescando.protocol.requests import Request, RequestBatch
@@ -34,7 +34,7 @@ from crescando.routing.control import (
 )
 from crescando.routing.drafts import RESERVED_MAX
 from crescando.runtime.loop import LoopThread
-from crescando.schema import TableSchema
+from crescando.schema import Fence, TableSchema
 from crescando.transport.base import Transport
 from crescando.types import FULL_RING
 
@@ -85,6 +85,7 @@ class DraftRequests(CatalogRequests):
         *,
         reserves_ids: bool = False,
         deferred: Sequence[TableSchema] = (),
+        fences: Sequence[tuple[int, Fence | None]] = (),
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
@@ -98,6 +99,7 @@ class DraftRequests(CatalogRequests):
             tuple(preempted),
             RESERVED_MAX if reserves_ids else 0,
             tuple(deferred),
+            tuple(fences),
         )
 
         def is_staged(_: object, *, is_last: bool) -> bool:
@@ -189,5 +191,6 @@ class DraftRequests(CatalogRequests):
             encode_writes((each.shape, each.parameters) for each in writes),
             any(each.shape.may_grow for each in (writes[1:] if is_mirror else writes)),
             is_mirror,
+            tuple(each.shape.source for each in writes if is_fork(each.shape)),
         )
         return Request(writes[0].shape, (), (FULL_RING,), entry=encode_message(message), is_config=True)

@@ -375,6 +375,10 @@ class ClientDriver:
         """Start a control request; `ReconnectingBackend` holds it until there is a leader."""
         start()
 
+    def _send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
+        self.core.send_request(self._register(callback), process, make_message)
+        self._pump.schedule_turn()
+
     def _register(self, callback: Callback) -> int:
         """Return a new token for a control request, whose completion is passed to `callback`."""
         self._callbacks[token := self.take_number()] = callback

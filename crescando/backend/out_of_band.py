@@ -8,7 +8,7 @@ from typing import Any
 
 from crescando._threads import Future
 from crescando.backend.catalog import CatalogRequests
-from crescando.backend.driver import Callback, resolving
+from crescando.backend.driver import resolving
 from crescando.client.futures.promise import resolve, then
 from crescando.engine.statement.shape import encode_parameters
 from crescando.engine.table_profiles import TableProfile
@@ -85,7 +85,3 @@ class OutOfBandRequests(CatalogRequests):
 
         self._schedule_for_table(request.schema, start, done)
         return done
-
-    def _send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
-        self.core.send_request(self._register(callback), process, make_message)
-        self._pump.schedule_turn()

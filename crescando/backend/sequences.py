@@ -57,6 +57,8 @@ def _counter_of(schema: TableSchema, column: ColumnDef) -> tuple[tuple[int, int]
     """Return the ids of a column's counter, and the definition for which reserved values hold."""
     if column.sequence_id >= 0:
         return (column.sequence_id, 0), (0, column.identity)
+    if schema.origin >= 0:  # The transaction's lock keeps the definition unchanged.
+        return (schema.origin, column.id), (0, column.identity)
     return (schema.id, column.id), (schema.version, column.identity)
 
 

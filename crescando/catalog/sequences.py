@@ -67,7 +67,7 @@ class Sequence(NamedTuple):
     @property
     def key(self) -> tuple[int, int]:
         """The ids of its counter."""
-        return self.host.id, self.column.id
+        return self.host.shared_id, self.column.id
 
     @property
     def options(self) -> Identity:
@@ -93,7 +93,7 @@ class Sequence(NamedTuple):
 
 def counter_key(table: TableSchema, column: ColumnDef) -> tuple[int, int]:
     """Return the ids of the counter from which a column with an identity takes its values."""
-    return (table.id, column.id) if column.sequence_id < 0 else (column.sequence_id, 0)
+    return (table.shared_id, column.id) if column.sequence_id < 0 else (column.sequence_id, 0)
 
 
 def sequence_name(table: TableSchema, column: ColumnDef) -> str:

@@ -357,6 +357,8 @@ def _format_statements(statements: list[PreparationProgress]) -> str:
     lines = [f"{'table':<24} {'statement':<14} {'done':>5}  state"]
     for each in statements:
         table, state = printable(each.table).replace("\n", "\\n"), WAITING if each.is_waiting else "preparing"
+        if each.waiter:
+            state = f"{each.waiter} waits for a transaction of {each.holder}"
         lines.append(f"{table:<24} {each.kind:<14} {each.share_done:>5.0%}  {state}")
     return "\n".join(lines)
 

@@ -140,8 +140,9 @@ function moveRow({ title, done, total }) {
   return html("div", {}, html("progress", { value: done, max: total }), `${title} (${done} of ${total} transfers)`);
 }
 
-function statementRow({ table, kind, share_done, is_waiting }) {
-  const state = is_waiting ? "waiting for its turn" : `${percent(share_done)} prepared`;
+function statementRow({ table, kind, share_done, is_waiting, waiter, holder }) {
+  const wait = waiter ? `${waiter} waits for a transaction of ${holder}` : "waiting for its turn";
+  const state = is_waiting ? wait : `${percent(share_done)} prepared`;
   return html("div", {}, html("progress", { value: share_done }), `${table}: ${kind} (${state})`);
 }
 

@@ -92,6 +92,7 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
         "moves": None if config is None else list(_moves(config)),
         "statements": [
             {"table": x.table, "kind": x.kind, "share_done": x.share_done, "is_waiting": x.is_waiting}
+            | ({"waiter": str(x.waiter), "holder": str(x.holder)} if x.waiter else {})
             for x in being_prepared(node.host for node in health.nodes if node.host)
         ],
     }

@@ -61,6 +61,11 @@ class Branch(Protocol):
     step_bytes: int
 
     @property
+    def copies_columns(self) -> bool:
+        """Whether the write would need `n_bytes` without it too, since another table shares the columns."""
+        ...
+
+    @property
     def n_bytes(self) -> int:
         """The memory that it needs besides those strings."""
         ...

@@ -122,6 +122,20 @@ def validated_copy(shape: CopyShape, source: TableSchema) -> Shape:
     return Shape(Kind.READ, source.id, source.version, projections=outputs)
 
 
+def validate_fork(shape: CopyShape, table: TableSchema, source: TableSchema | None) -> None:
+    """Raise `StatementError` unless the rows of `source` can replace those of a table."""
+
+    def layout(each: TableSchema) -> object:
+        names = each.partition_key, *each.primary_key
+        return each.partition, [each.column(name).id if name else None for name in names]
+
+    if source is None or source.id == table.id or shape.where is not None or shape.returning:
+        raise StatementError("a fork needs two tables, and can have no clause")
+    has_columns = {(x.id, x.type) for x in table.columns} <= {(x.id, x.type) for x in source.columns}
+    if not has_columns or layout(table) != layout(source) or not (table.is_hidden or source.is_hidden):
+        raise StatementError(f"table {table.name!r} and its fork have different layouts")
+
+
 def validate_merge(shape: MergeShape, table: TableSchema, source: TableSchema) -> None:
     """Raise `StatementError` unless the rows of `source` can be merged into a table."""
     types = {each.id: each.type for each in source.columns}

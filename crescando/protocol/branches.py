@@ -14,6 +14,9 @@ POLL_S = 0.25
 LEASE_S = 15.0
 """A preparation ends if its client sends no request for this long."""
 
+WAIT_S = 1.0
+"""How long a client counts as `Waiting` after its last report."""
+
 EncodedStatement = tuple[bytes, bytes]
 """A shape and its parameters."""
 
@@ -56,7 +59,18 @@ class EndPreparation(msgspec.Struct, frozen=True, array_like=True, tag="end-prep
     token: bytes
 
 
-BranchRequest = Estimate | Prepare | EndPreparation
+class Waiting(msgspec.Struct, frozen=True, array_like=True, tag="waiting-for-table"):
+    """Reports that the client waits for the transaction that has fenced one of some tables.
+
+    If it `is_holder`, it asks instead: the reply `is_waiting` if a client has reported that within `WAIT_S`.
+    """
+
+    request: int
+    tables: tuple[int, ...]
+    is_holder: bool = False
+
+
+BranchRequest = Estimate | Prepare | EndPreparation | Waiting
 
 State = Literal["ready", "unprepared", "full", "exhausted"]
 
@@ -91,9 +105,11 @@ class PreparationProgress(msgspec.Struct, frozen=True, array_like=True):
     token : bytes
         The same in all processes.
     kind : str
-        ``update``, ``delete``, ``merge``, ``load`` or ``column change``.
+        ``update``, ``delete``, ``merge``, ``load`` or ``column change``; ``write`` for a `waiter`.
     is_waiting : bool
         Whether another large write of the table has its turn.
+    waiter, holder : str
+        If set, a client that waits for a transaction, and the client of that.
     """
 
     token: bytes
@@ -101,3 +117,5 @@ class PreparationProgress(msgspec.Struct, frozen=True, array_like=True):
     kind: str
     share_done: float
     is_waiting: bool
+    waiter: str = ""
+    holder: str = ""

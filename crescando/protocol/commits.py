@@ -17,9 +17,9 @@ import msgspec
 
 from crescando.engine.base import Partials
 from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind, MergeShape, Shape, encode_parameters
+from crescando.engine.statement.shape import Kind, MergeShape, Shape, encode_parameters, reads_other_table
 from crescando.errors import LOCKED, Refused, RefusedError, StatementError
-from crescando.schema import TableSchema
+from crescando.schema import Fence, TableSchema
 from crescando.types import Scope
 
 CERTIFIED = -2
@@ -39,7 +39,7 @@ class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
     """The sum of the checks' digests modulo 2**64, the key ranges of each step, and the row locks.
 
     Only a commit that `is_mirror` can write to followed tables. The checks of one that `avoids_fence` prove
-    that it writes none of the `Fence.rows`.
+    that it writes none of the `Fence.rows`, and it repeats its writes in the `Fence.forks`.
     """
 
     expected: int
@@ -95,7 +95,7 @@ def digests_of(page: Partials) -> list[int]:
 
 def needs_commit(shape: Shape, schema: TableSchema) -> bool:
     """Return whether a write could violate a constraint or assigns a key, and so needs a commit."""
-    if type(shape) is MergeShape:
+    if reads_other_table(shape):
         return True
     if shape.kind is Kind.DELETE:
         return bool(schema.referenced_by)
@@ -115,6 +115,13 @@ def must_wait(shape: Shape, schema: TableSchema) -> bool:
     """Return whether a table's lock stops a write. The merge for which it has a fence may pass."""
     if (fence := schema.fence) is None:
         return schema.blocks_writes
+    return bool(fence.forks) or crosses(shape, fence)
+
+
+def crosses(shape: Shape, fence: Fence) -> bool:
+    """Return whether a write could change what a fence protects."""
+    if fence.is_empty:
+        return False
     if shape.kind is Kind.DELETE or (shape.columns and not fence.admits_inserts):
         return True
     written = shape.columns if shape.kind is Kind.UPSERT else [each.column for each in shape.assignments]

@@ -11,7 +11,7 @@ from crescando.consensus.multipaxos.plugin import MultiPaxos
 from crescando.consensus.plugin import Payloads
 from crescando.engine.base import Results
 from crescando.process import Declaration
-from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare
+from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare, Waiting
 from crescando.protocol.discovery import (
     NODE,
     ChangeRouters,
@@ -117,7 +117,7 @@ COMMON = (
     ),
     Declaration(SampleRequest, [(CLIENT, STORAGE)]),
     Declaration(SampleReply, [(STORAGE, CLIENT)]),
-    *_each([(CLIENT, STORAGE)], Estimate, Prepare, EndPreparation),
+    *_each([(CLIENT, STORAGE)], Estimate, Prepare, EndPreparation, Waiting),
     *_each([(STORAGE, CLIENT)], BranchReply, LongTables),
     # Loads, pins and migration.
     Declaration(

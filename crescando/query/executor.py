@@ -25,7 +25,6 @@ from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
-from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import detached
@@ -72,7 +71,6 @@ from crescando.query.explain import Explain
 from crescando.query.literals import lift
 from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
-from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import CLOCK, carried
 from crescando.sql.parser.control import Control, parse_control
@@ -88,7 +86,6 @@ if TYPE_CHECKING:
     from crescando.query.cut.shared_join import SharedJoin
     from crescando.query.describe import ParameterTypes
     from crescando.query.description import Description
-    from crescando.query.writes.base import WritePlan
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 CACHED_LENGTH_MAX = 1 << 15
@@ -1036,6 +1033,7 @@ class UnbatchableError(StatementError):
 def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
     from crescando.query.writes.base import WritePlan
     from crescando.query.writes.equal_rows import RandomChange
+    from crescando.query.writes.parameter_sets import write_all
 
     if isinstance(plan, _LiftedPlan):
         plan = plan.as_written(run.dispatcher)
@@ -1046,37 +1044,7 @@ def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
             "parameters; execute the statement once for each"
         )
-    if not sets:
-        return 0
-    requests = plan.requests(batch)
-    run.check()
-    flights = run.dispatcher.send(requests, [_BatchSource(plan)] * len(requests), requests)
-    handle = run.dispatcher.track(WriteHandle(run.dispatcher, plan.schema, (), flights))
-    run.track(handle)
-    return handle.result(run.left_s).affected
-
-
-@dataclass(frozen=True, slots=True)
-class _BatchSource:
-    """The `Rebindable` of `_write_many`, whose requests cannot be rebound one by one."""
-
-    plan: WritePlan
-
-    @property
-    def skips_duplicates(self) -> bool:
-        return self.plan.skips_duplicates
-
-    @property
-    def checks_skipped_rows(self) -> bool:
-        return self.plan.checks_skipped_rows
-
-    @property
-    def schemas(self) -> Sequence[TableSchema]:
-        return self.plan.schemas
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
-        # `Executor._retrying` plans the statement again.
-        raise TableChangedError
+    return write_all(run, plan, batch) if sets else 0
 
 
 def _continued(awaited: Waitable, steps: Steps[Any]) -> Steps[None]:

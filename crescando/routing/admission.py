@@ -28,6 +28,7 @@ from crescando.routing.control import (
     Publish,
     ReportDigests,
     SetMinReplicas,
+    Stage,
     Suspect,
     Sync,
     Trust,
@@ -88,7 +89,10 @@ def check_control(
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body, sender)
             # Keys reserved by a load would reject rows, which no read could foresee.
-            if isinstance(body, Publish) and any(x.is_sealed and x.table in body.written for x in loads.open):
+            written = body.written if isinstance(body, Publish) else ()
+            if isinstance(body, Stage):  # Such a load would wait for the fence, and then refuse the commit.
+                written = tuple(key for key, _ in body.locks if key in dict(body.fences))
+            if any(each.is_sealed and each.table in written for each in loads.open):
                 raise Refusal(f"{OUTDATED}; a bulk load into a table that it writes is being committed")
         case Pin():
             _check_pin(sender, body, catalog)

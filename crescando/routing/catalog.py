@@ -183,6 +183,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 next_table = after.reserved[-1] + 1
         else:
             tables = published(self.tables, draft, message, next_columns)
+            if message.kept:
+                drafts = (*drafts, draft._replace(held=tuple(sorted(message.kept)), reserved=()))
         changed = replace(self, drafts=drafts, next_table=next_table)._changed(tables, draft.process)
         if isinstance(message, Publish):
             _check_sequences(changed.tables, self.tables)

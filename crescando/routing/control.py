@@ -13,7 +13,7 @@ import msgspec
 from crescando.catalog.jobs import Fingerprint
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.moves import Copy, Transformation
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import ColumnDef, Fence, TableSchema
 from crescando.types import KeyRange, LoadId, ProcessId
 
 
@@ -216,6 +216,8 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="stage"):
     """How many table ids to reserve for the draft."""
     deferred: tuple[TableSchema, ...] = ()
     """Hidden tables to create with reserved ids. Any whose id is no longer reserved is ignored."""
+    fences: tuple[tuple[int, Fence | None], ...] = ()
+    """The new fences of some tables that the draft has locked. With None, all writes wait."""
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
@@ -233,6 +235,8 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
         Whether the writes may add data.
     is_mirror : bool
         Whether it may change followed tables.
+    kept : tuple of int
+        The forks that the writes read. The draft holds them until a further `Publish`.
     """
 
     owner: int
@@ -242,6 +246,7 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
     writes: bytes = b""
     may_grow: bool = False
     is_mirror: bool = False
+    kept: tuple[int, ...] = ()
 
 
 class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"):

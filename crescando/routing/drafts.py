@@ -86,6 +86,15 @@ def staged(
             added = (replace(each, nullable=True) for each in hidden_columns(new))
             new = replace(old, columns=(*without_hidden_columns(old).columns, *added))
         by_id[new.id] = _replacing(old, new, next_columns)
+    for key, fence in message.fences:
+        _require_held((key,), held)
+        if by_id[key].is_hidden:
+            raise reserved(by_id[key])
+        by_id[key] = replace(by_id[key], pending=None if fence is None else (), fence=fence)
+    for key in held:
+        if (fence := by_id[key].fence) is not None and not held.issuperset(fence.forks):
+            forks = tuple(each for each in fence.forks if each in held)
+            by_id[key] = replace(by_id[key], fence=replace(fence, forks=forks))
     if not 0 <= message.n_reserved <= RESERVED_MAX:
         raise Refusal(f"a transaction can reserve at most {RESERVED_MAX} table ids at a time")
     for new in message.deferred:
@@ -108,8 +117,9 @@ def published(
     """Return the entries after a `Publish`."""
     held, dropped = set(draft.held), set(message.dropped)
     final = {each.id: each for each in message.tables if each.id not in dropped}
-    _require_held((*final, *dropped, *message.written), held)
-    by_id = {each.id: each for each in released(tables, held - final.keys()) if each.id not in dropped}
+    _require_held((*final, *dropped, *message.written, *message.kept), held)
+    ended = held.difference(final, message.kept)
+    by_id = {each.id: each for each in released(tables, ended) if each.id not in dropped}
     for key, new in final.items():
         if new.is_hidden:
             raise reserved(new)
@@ -119,6 +129,8 @@ def published(
     for key in () if message.is_mirror else message.written:
         if by_id[key].followed:
             raise Refusal(Refused.FOLLOWED(table=by_id[key].name))
+    if not all(key in by_id and by_id[key].is_hidden for key in message.kept):
+        raise Refusal("a draft can keep only hidden tables after its commit")
     _check_sources(final.values(), {each.name: each for each in by_id.values()})
     return list(by_id.values())
 

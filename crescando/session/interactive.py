@@ -76,7 +76,7 @@ class SerializableTransaction:
         for a referenced table, and may raise.
         """
         schema, draft = self._dispatcher.schema(table), self._dispatcher.draft
-        if not (draft and self._dispatcher.can_load(schema, may_copy=draft.catalog.is_new(schema.id))):
+        if not (draft and self._dispatcher.can_load(schema, may_copy=draft.catalog.is_new(schema.shared_id))):
             return None
         loader = self._dispatcher.loader(table, check)
         return begin_insertion(loader, loader.schema(table), columns, self._dispatcher.timeout_s)

@@ -8,12 +8,13 @@ normally validated by the client.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import chain
 
 from msgspec.structs import replace
 
 from crescando._clock import time
-from crescando.client.execution.locks import pauses
+from crescando.client.execution.locks import pauses, report_wait
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -34,13 +35,13 @@ from crescando.protocol.commits import (
     CommitCertificate,
     HeldLock,
     encode_certificate,
-    must_wait,
 )
 from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.scopes import merged
 from crescando.transactions.layout import FEW
 from crescando.transactions.overlay import Overlay
+from crescando.transactions.passage import Passage, passage_for, steps_of
 from crescando.transactions.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.sender import Sender
 from crescando.transactions.versions import is_equivalent
@@ -48,6 +49,9 @@ from crescando.types import Position
 
 RESEND_S = 2.0
 """How long a commit waits for a table lock, whose holder may in turn wait for its row locks."""
+
+FORK_WAIT_S = 10.0
+"""The same for a transaction's fence."""
 
 STEP_BYTES = 256
 """What each check or write counts towards the size limit, in addition to its statement and constants."""
@@ -103,12 +107,13 @@ def commit(
     writes = writes or [overlays[0].layout.noop_write()]
     locks = overlays[0].locker.listed() if overlays[0].locker else ()
     request = commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)
-    pending = sender.send_commit(request)
-    on_sent()
-    yield pending
-    if overlays[0].locker and _is_outdated(pending):
-        pending = yield from _resend(sender, request, pending)
-    return position_of(pending)
+    if not any(each.layout.schema.fence for each in overlays):
+        pending = sender.send_commit(request)
+        on_sent()
+        yield pending
+        if not _is_outdated(pending):
+            return position_of(pending)
+    return (yield from _resend(sender, request, on_sent, is_patient=overlays[0].locker is not None))
 
 
 def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
@@ -121,24 +126,63 @@ def _is_outdated(commit: Pending) -> bool:
     return isinstance(error, SchemaChanged) or (isinstance(error, ConflictError) and LOCKED in str(error))
 
 
-def _resend(sender: Sender, request: Request, pending: Pending) -> Steps[Pending]:
-    """Repeat a commit whose tables have new but equivalent versions; return the last attempt.
+def _resend(sender: Sender, request: Request, on_sent: Callable[[], None], *, is_patient: bool) -> Steps[int]:
+    """Send a commit whose tables have new but equivalent versions. The checks find any change of the rows.
 
-    Applications that take row locks expect to wait, not to retry. The checks find any change of the rows.
+    It waits for locks if it `is_patient`, since applications that take row locks do not expect to retry.
     """
-    waits, end_s = pauses(sender.home), time.monotonic() + RESEND_S
-    while _is_outdated(pending) and time.monotonic() < end_s:
+    backend, waits, start_s = sender.home.backend, pauses(sender.home), time.monotonic()
+    while True:
         sender.check_running()
-        yield sender.home.backend.refresh_catalog()
+        yield backend.refresh_catalog()
         tables = current_tables(sender, request.steps)
-        by_id = {each.id: each for each in tables}
-        writes = [each.shape for each in request.steps if each.shape.kind is not Kind.READ]
-        if any(each.blocks_writes for each in tables) or any(must_wait(x, by_id[x.table]) for x in writes):
-            yield next(waits)
-        else:
-            pending = sender.send_commit(for_versions(request, tables))
+        passing, passage = passing_fences(sender, for_versions(request, tables))
+        written = {each.shape.table for each in request.steps if each.shape.kind is not Kind.READ}
+        is_blocked: bool | None = passing is None or any(
+            each.blocks_writes and each.id in written for each in tables
+        )
+        if passing is not None and not is_blocked:
+            pending = sender.send_commit(passing)
+            on_sent()
             yield pending
-    return pending
+            if not _is_outdated(pending):
+                if passage is None or not isinstance(pending.exception(), ConflictError):
+                    return position_of(pending)
+                is_blocked = yield from _is_blocked(sender, passage, tables)
+                if is_blocked is None:
+                    return position_of(pending)
+        locked = [each for each in tables if each.locked_by]
+        limit_s = RESEND_S if all(each.stops_transactions for each in locked) else FORK_WAIT_S
+        if is_blocked:
+            report_wait(backend, locked)
+        if time.monotonic() - start_s >= limit_s or (is_blocked and not is_patient):
+            raise ConflictError(f"{locked_reason((locked or tables)[0])}; run the transaction again")
+        if is_blocked:
+            yield next(waits)
+
+
+def _is_blocked(sender: Sender, passage: Passage, tables: Sequence[TableSchema]) -> Steps[bool | None]:
+    """Return whether a fence stops a commit that has aborted; None if it has had no part in that."""
+    with suppress(SchemaChanged):
+        if not (yield from passage.is_open(sender.home)):
+            return True
+    yield (refreshed := sender.home.backend.refresh_catalog())
+    return None if all(refreshed.result().get(each.name) == each for each in tables) else False
+
+
+def locked_reason(table: TableSchema) -> str:
+    """Return why a commit cannot write a table."""
+    if table.fence is None:
+        return f"{LOCKED}: {table.name!r}"
+    return f"table {table.name!r} is locked by a large write of {table.locked_by}"
+
+
+def passing_fences(sender: Sender, commit: Request) -> tuple[Request | None, Passage | None]:
+    """Return a commit as it must be sent, or None if it must wait, and what has been added to it."""
+    if not any(each.schema and each.schema.fence for each in commit.steps):
+        return commit, None
+    passage = passage_for(sender.home, steps_of(commit))
+    return None if passage is None else passage.added_to(commit), passage
 
 
 def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> list[TableSchema]:
@@ -156,11 +200,11 @@ def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> l
 
 def for_versions(commit: Request, tables: Iterable[TableSchema]) -> Request:
     """Return a commit for other versions of its tables, under which its steps mean the same."""
-    versions, shapes = {x.id: x.version for x in tables}, {id(x.shape): x.shape for x in commit.steps}
+    by_id, shapes = {x.id: x for x in tables}, {id(x.shape): x.shape for x in commit.steps}
+    versions = {key: each.version for key, each in by_id.items()}
     shapes = {key: replace(x, schema_version=versions.get(x.table, 0)) for key, x in shapes.items()}
-    return replace(
-        commit, steps=tuple(BatchStep(shapes[id(x.shape)], x.parameters, x.schema) for x in commit.steps)
-    )
+    steps = (BatchStep(shapes[id(x.shape)], x.parameters, by_id.get(x.shape.table)) for x in commit.steps)
+    return replace(commit, steps=tuple(steps))
 
 
 def commit_request(

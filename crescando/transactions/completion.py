@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from crescando._threads import Future
 from crescando.client.futures.waiting import Steps
+from crescando.client.futures.workers import WorkerPool
 from crescando.errors import (
     ConflictError,
     ReadCancelledError,
@@ -25,13 +29,14 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
         yield from locker.begin_commit()
     if has_writes and locker is not None and work.rounds.trails.active:
         for overlay in overlays:
-            work.rounds.trails.report(overlay.layout.schema.id, overlay.moves)
+            work.rounds.trails.report(overlay.layout.shared_id, overlay.moves)
     # Other clients learn of locked rows only through a commit.
     must_send = has_writes and locker is not None and bool(locker.rows)
     may_share = is_read_committed and (must_send or (has_writes and any(x.log for x in overlays)))
     try:
         if has_writes and work.draft is not None and work.draft.is_used:
             yield from locker.await_lenders() if locker else ()
+            yield from _exclude_writers(work)
             return (yield from work.draft.commit_steps(ending, locker.listed() if locker else ()))
         if may_share and locker is not None and (steps := ending.in_round(work.rounds, locker)):
             return (yield from steps)
@@ -57,3 +62,15 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
         ) from None
     except (ConflictError, ReadLostError, ReadCancelledError) as error:
         raise work.translated(error) from None
+
+
+def _exclude_writers(work: Workspace) -> Steps[None]:
+    """Lock the fenced tables entirely, and validate the reads of their forks."""
+    draft = work.draft
+    assert draft is not None
+    forked = {each.layout.schema.origin for each in work.overlays.values() if each.layout.schema.origin >= 0}
+    if keys := forked.union(draft.fenced_ids()):
+        done = Future[None]()
+        WorkerPool(1, "crescando-fork", is_daemon=True).submit(done, partial(draft.exclude_writers, keys))
+        yield done
+        done.result()

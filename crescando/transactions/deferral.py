@@ -14,6 +14,9 @@ from crescando.transactions.layout import Values
 ConstraintName = tuple[str, str]
 """The names of a table and of one of its constraints."""
 
+ALL_ROWS: Values = ()
+"""Stands for the values of a large write, so that the key is verified in all rows."""
+
 
 class Unverified(NamedTuple):
     """Values of a key of `table`. One is True if a row of that table has received it.

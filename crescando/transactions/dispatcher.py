@@ -7,10 +7,9 @@ never evaluates a row for a transaction.
 
 from __future__ import annotations
 
-import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -24,7 +23,7 @@ from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import DdlWaits, ddl_waits
 from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending, copied_error
-from crescando.client.futures.promise import Waitable
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -37,17 +36,19 @@ from crescando.errors import (
     RefusedError,
     SnapshotExpiredError,
     StatementError,
+    TableChangedError,
     TableInUseError,
+    TransactionTooLargeError,
 )
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
+from crescando.transactions import write_paths
 from crescando.transactions.commit import leave_snapshot
 from crescando.transactions.completion import complete
-from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement
-from crescando.transactions.flights import QueuedStatement, StatementFlight, without_frames
+from crescando.transactions.flights import TOO_LATE, QueuedStatement, StatementFlight, without_frames
 from crescando.transactions.interrupts import Finalizer
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_reads import StoredRow as StoredRow
@@ -55,6 +56,7 @@ from crescando.transactions.locking_reads import lock_rows
 from crescando.transactions.locks import Locker
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.moves import Trails
+from crescando.transactions.overlay import Overlay
 from crescando.transactions.read_point import Repeats
 from crescando.transactions.runner import RECOVERABLE, StatementRunner, has_identities
 from crescando.transactions.savepoints import Savepoints
@@ -63,13 +65,9 @@ from crescando.transactions.workspace import Workspace
 
 if TYPE_CHECKING:
     from crescando.transactions.drafts.draft import Draft
+    from crescando.transactions.forks.statement import ForkedChange
 
 V = TypeVar("V")
-
-LOCKED_ROWS_MAX = 1 << 18
-"""The written rows of a transaction up to which `has_room` is true."""
-
-_TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
 
 class TransactionDispatcher(Dispatcher):
@@ -87,8 +85,7 @@ class TransactionDispatcher(Dispatcher):
     _locker: Locker | None = None
     _savepoints: Savepoints | None = None
     draft: Draft | None = None
-    released: Future[Any] | None = None
-    """After a rollback, the request with which the store undoes the transaction's DDL."""
+    """Set at its first DDL that rolls back."""
 
     def __init__(
         self,
@@ -102,7 +99,7 @@ class TransactionDispatcher(Dispatcher):
         self.is_retried = remaining_s is not None
         self._home, self._remaining_s = home, remaining_s
         self.mode = mode.with_locks if home.locking.is_default else mode
-        self._work = work = Workspace(home, self.backend, self.mode)
+        self._work = work = Workspace(self, home, self.mode)
         self._sender, self._locker = work.sender, work.locker
         self._runner = StatementRunner(work)
         self.catalog = work.catalog  # type: ignore[method-assign]  # Saves a call in every statement.
@@ -116,7 +113,12 @@ class TransactionDispatcher(Dispatcher):
     @property
     def home(self) -> Dispatcher:
         """The session's dispatcher."""
-        return self._home
+        return self._work.home
+
+    @property
+    def released(self) -> Future[Any] | None:
+        """After a rollback, the request with which the store undoes its DDL and its large writes."""
+        return self._work.released
 
     @property
     def is_ended(self) -> bool:
@@ -138,7 +140,7 @@ class TransactionDispatcher(Dispatcher):
     @property
     def has_schema_changes(self) -> bool:
         """Whether the store has had to hold tables for the transaction."""
-        return self.draft is not None and self.draft.is_used
+        return self._work.draft is not None and self._work.draft.is_used
 
     @property
     def table_locks(self) -> TableLocks:
@@ -168,22 +170,20 @@ class TransactionDispatcher(Dispatcher):
             locker.active_s, self._work.fatal = time.monotonic(), self._work.fatal or locker.error
         if self._work.fatal is not None:
             raise copied_error(self._work.fatal)
-        if self.draft is not None:
-            self.draft.check()
+        if self._work.draft is not None:
+            self._work.draft.check()
+            if self._work.forks is not None:
+                self._work.forks.watch.active_s = time.monotonic()
         if self._remaining_s is not None:
             self._remaining_s()
 
     @contextmanager
     def defining(self) -> Iterator[None]:
         """Run a statement of DDL as part of the transaction. All its later DDL is then part of it too."""
-        from crescando.transactions.drafts.draft import Draft
-
         with self.lock:
             self.check_usable()
             if (draft := self.draft) is None:
-                before_change = partial(Workspace.before_change, weakref.proxy(self._work))
-                draft = Draft(self._sender, self._work.overlays, self._work.table_locks, before_change)
-                self.draft = self._work.draft = draft
+                self.draft = draft = self._work.use_draft()
                 self.backend = self._work.backend = draft.dispatcher.backend
                 self.unordered = draft.dispatcher
         wait(self._before_definition(), self.timeout_s, what="the transaction", flush=self.backend.flush)
@@ -194,7 +194,7 @@ class TransactionDispatcher(Dispatcher):
             yield
         except ConflictError as error:
             self._work.fatal = without_frames(error)
-            self._release_locks()
+            self._work.release_locks()
             raise
         finally:
             if self._locker is not None:
@@ -203,6 +203,31 @@ class TransactionDispatcher(Dispatcher):
             if self._work.used_enforcement is not None:
                 self._work.used_enforcement.deferred.follow_renames(before, draft.catalog.current())
             draft.end_statement()
+
+    @contextmanager
+    def large_change(
+        self, table: TableSchema, timeout_s: float, check: Callable[[], None]
+    ) -> Iterator[ForkedChange]:
+        """Run a large statement in this thread, after the queued ones and before any others."""
+        from crescando.transactions.forks.statement import forked_change
+
+        self.check_usable()
+        self.check_writable()
+        work, done = self._work, Promise[None]()
+        self.has_written = self._has_begun = True
+        try:
+            while work.busy is not done:
+                wait(self._before_definition(), timeout_s, what="the transaction", flush=self.backend.flush)
+                with self.lock:
+                    if not (self._queue or work.is_busy):
+                        work.busy = done
+            with ExitStack() as stack:
+                if self._locker is not None:
+                    self._locker.begin()
+                    stack.callback(self._locker.end)
+                yield stack.enter_context(forked_change(work, table, timeout_s, check))
+        finally:
+            done.set_result(None)
 
     def try_add_index(self, name: str, add: Callable[[TableSchema], TableSchema]) -> bool:
         """Record an index that is not unique, if the transaction has created its table and need not wait."""
@@ -215,6 +240,7 @@ class TransactionDispatcher(Dispatcher):
                 or draft is None
                 or table is None
                 or table.view
+                or table.origin >= 0
                 or not draft.catalog.is_new(table.id)
             ):
                 return False
@@ -222,19 +248,12 @@ class TransactionDispatcher(Dispatcher):
             draft.record_index(add(table))
             return True
 
-    def can_buffer(self, n_rows: int, n_bytes: int) -> bool:
-        """Return whether a large insert should lock its rows, instead of rewriting its table with a load.
-
-        A rewrite stops all other writers.
-        """
-        return self._locker is not None and self.has_room(n_rows, n_bytes)
-
     def has_room(self, n_rows: int, n_bytes: int) -> bool:
         """Return whether buffering these rows leaves most of the commit to later statements."""
         writes = [each for overlay in self._work.overlays.values() for each in overlay.log]
         n_rows += sum(map(rows_of, writes))
         n_bytes += sum(bytes_of_all(getattr(x.parameters, "values", x.parameters)) for x in writes)
-        return n_rows <= LOCKED_ROWS_MAX and 4 * n_bytes <= self.backend.request_bytes_max
+        return n_rows <= write_paths.BUSY_ROWS and 4 * n_bytes <= self.backend.request_bytes_max
 
     def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
         """Return whether a bulk load can join the transaction, which `may_copy` tables for it."""
@@ -250,7 +269,8 @@ class TransactionDispatcher(Dispatcher):
         return self.unordered
 
     def _before_definition(self) -> Steps[None]:
-        yield self._home.order.barrier()
+        if self.home is self._home:
+            yield self._home.order.barrier()
         yield from self._drain()
         if self._locker is not None and self._locker.lenders:
             yield from self._work.await_lenders(self._locker)
@@ -268,15 +288,22 @@ class TransactionDispatcher(Dispatcher):
             )
         self.check_writable()
         super().before_ddl(table)
-        if table in self._work.overlays or self._sender.snapshot is not None:
+        if (
+            table in self._work.overlays
+            or self._sender.snapshot is not None
+            or self._work.forks
+            or self._queue
+        ):
             wait(self._before_ddl(table), self.timeout_s, what="the transaction", flush=self.backend.flush)
 
     def _before_ddl(self, table: str | None) -> Steps[None]:
         yield from self._drain()
-        if table not in self._work.overlays:
+        draft = self._work.draft
+        held = [] if draft is None else [each.name for each in draft.catalog.stored.values()]
+        if table not in self._work.overlays and table not in held:
             yield from leave_snapshot(self._sender, list(self._work.overlays.values()))
             return
-        if any(each.log for each in self._work.overlays.values()):
+        if held or any(each.log for each in self._work.overlays.values()):
             raise TableInUseError(
                 f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
                 "uncommitted writes; commit or roll back first"
@@ -348,7 +375,7 @@ class TransactionDispatcher(Dispatcher):
         """See `Dispatcher.begin_query`. With locks, as in PostgreSQL, any first query takes the snapshot."""
         return self._enqueue(_no_steps(), False) if self._work.needs_snapshot and self.mode.locks else None
 
-    def begin_join(self, tables: Collection[str]) -> Steps[tuple[Snapshot | None, bool] | None]:
+    def begin_join(self, tables: Collection[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
         """Begin a query that will read `tables` by itself, or return None if the transaction has written one.
 
         Return the snapshot to read, if any, and whether the query's inputs must be recorded for the commit.
@@ -358,7 +385,7 @@ class TransactionDispatcher(Dispatcher):
 
     def begin_stream(self, tables: Sequence[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
         """Like `begin_join`, for a query that reads a snapshot and passes its inputs to `record_reads`."""
-        if (basis := (yield from self._begin_own_read([each.name for each in tables]))) is None:
+        if (basis := (yield from self._begin_own_read(tables))) is None:
             return None
         snapshot, is_validated = basis
         if snapshot is not None and any(each.id in self._sender.private for each in tables):
@@ -379,11 +406,21 @@ class TransactionDispatcher(Dispatcher):
 
         self._enqueue(steps(), False)
 
-    def _begin_own_read(self, tables: Collection[str]) -> Steps[tuple[Snapshot | None, bool] | None]:
+    def _begin_own_read(self, schemas: Collection[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
         self.check_usable()
         self._has_begun = True
-        if self._work.needs_snapshot or self._queue or (self._locker and self._locker.lenders):
+        work, tables = self._work, [each.name for each in schemas]
+        if work.needs_snapshot or self._queue or work.is_busy or (self._locker and self._locker.lenders):
             yield from self._enqueue(_no_steps(), False).outcome_steps()
+        if work.forks is not None:
+            # Reading a fork through the client would cost far more than moving a few rows to it.
+            written = [
+                x for x in map(work.overlays.get, tables) if x and x.log and x.layout.schema.origin >= 0
+            ]
+            if written and not work.n_writing:
+                yield from self._enqueue(_spilling(work, written), False).outcome_steps()
+            if any(work.forks.current(each).id != each.id for each in schemas):
+                raise TableChangedError
         if any(self._work.overlays[each].log for each in tables if each in self._work.overlays):
             return None
         if self.draft is not None:
@@ -454,7 +491,11 @@ class TransactionDispatcher(Dispatcher):
             is_recorded, repeats = self._begin_statement(is_write)
             # The lookups of queued statements run ahead, unless the snapshot for them is still to come.
             is_ready = is_recorded and not self.mode.reads_snapshot
-            is_ready = is_ready and not (is_write and has_identities(parts))
+            is_ready = is_ready and not (
+                is_write and (has_identities(parts) or write_paths.is_large_insert(parts))
+            )
+            if is_ready and self._work.forks is not None:
+                is_ready = not self._work.is_busy and self._work.redirected(parts[0][0]) is parts[0][0]
             overlay = self._runner.prefetch(parts) if is_ready else None
             steps = self._runner.statement(
                 self._runner.execute(overlay, parts, sources, inputs, is_recorded), repeats
@@ -485,7 +526,7 @@ class TransactionDispatcher(Dispatcher):
 
     def count_locked(self, table: TableSchema) -> int:
         """Return an upper bound on the number of a table's rows that other transactions have locked."""
-        return self._locker.count_others(table.id) if self._locker else 0
+        return self._locker.count_others(table.shared_id) if self._locker else 0
 
     def read_locked(self, request: Request, strength: LockStrength) -> StatementFlight | None:
         """Queue a read of one row that locks it; return None if it needs the general way."""
@@ -606,7 +647,7 @@ class TransactionDispatcher(Dispatcher):
         with self.lock:
             if statement.is_done:
                 if is_abandoned and statement.outcomes is not None and not self._is_ended:
-                    self._work.fatal = self._work.fatal or RefusedError(_TOO_LATE)
+                    self._work.fatal = self._work.fatal or RefusedError(TOO_LATE)
                 return
             awaited = self._awaited
             if self._queue[0] is statement:
@@ -633,7 +674,7 @@ class TransactionDispatcher(Dispatcher):
         Unlike `send`, this raises `SchemaChanged` instead of rebinding. Unless it `has_keys`, the values
         in its identity columns have been generated. See also `Overlay.is_partial`.
         """
-        self.has_written = True
+        self.has_written, self._work.may_fork = True, False
         if is_partial:
             overlay = self._work.overlay_for(parts[0][0])
             overlay.is_partial = bool(overlay.layout.key_indices)
@@ -658,6 +699,8 @@ class TransactionDispatcher(Dispatcher):
     def advance(self) -> Waitable | None:
         """Run queued statements until one must wait; return what it waits for."""
         with self.lock:
+            if (busy := self._work.busy) is not None and not busy.done():
+                return busy
             while self._queue:
                 if self._awaited is not None and not self._awaited.done():
                     return self._awaited
@@ -674,7 +717,7 @@ class TransactionDispatcher(Dispatcher):
                     self._failed.append(statement)
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
                     statement.error = self._work.fatal = without_frames(self._work.translated(error))
-                    self._release_locks()
+                    self._work.release_locks()
                 except BaseException:
                     self._work.fatal = RefusedError(
                         "a statement of the transaction was interrupted; roll it back", sqlstate="25P02"
@@ -689,14 +732,7 @@ class TransactionDispatcher(Dispatcher):
             self._work.fatal = error
             self._sender.cancel()
             self._work.read_point.close()
-            self._release_locks()
-
-    def _release_locks(self) -> None:
-        """Release the locks, after withdrawing a commit that would otherwise be sent without them."""
-        if self._locker is not None:
-            _release_rows(self._locker, self._work.ending)
-        if self._work.used_table_locks is not None:
-            self.released = self.released or _release_tables(self.draft, self._work.used_table_locks)
+            self._work.release_locks()
 
     # Commit and rollback.
 
@@ -737,6 +773,14 @@ class TransactionDispatcher(Dispatcher):
             yield from self.verify_steps()
             raise
         self._is_ended = True
+        try:
+            return (yield from complete(self._work, has_writes=True))
+        except TransactionTooLargeError:
+            written = [each for each in self._work.overlays.values() if each.log]
+            if not (
+                written and self._work.may_fork and (yield from self._work.spill(written, may_give_up=False))
+            ):
+                raise
         return (yield from complete(self._work, has_writes=True))
 
     def verify_deferred(self) -> Steps[None]:
@@ -776,7 +820,7 @@ class TransactionDispatcher(Dispatcher):
             self._sender.close()
             if self._work.ending is not None:
                 self._work.ending.abandon()
-            self._release_locks()
+            self._work.release_locks()
             self._work.read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
@@ -793,21 +837,13 @@ def _abandon(work: Workspace) -> None:
     if work.home.is_forked:
         return
     with suppress(ClosedError):
-        if (locker := work.locker) is not None and (locker.held or locker.tables):
-            work.backend.call_later(0.0, partial(_release_rows, locker, work.ending))
-        if work.used_table_locks is not None:
-            work.backend.call_later(0.0, partial(_release_tables, work.draft, work.used_table_locks))
+        locker = work.locker
+        if work.used_table_locks is not None or (locker is not None and (locker.held or locker.tables)):
+            work.backend.call_later(0.0, work.release_locks)
 
 
-def _release_rows(locker: Locker, ending: Ending | None) -> None:
-    locker.close() if ending is None else ending.release(locker)
-
-
-def _release_tables(draft: Draft | None, locks: TableLocks) -> Future[Any] | None:
-    """Discard a draft, and then release the table locks, so that their waiters find the tables unlocked."""
-    request = None if draft is None else draft.close()
-    locks.close() if request is None else request.add_done_callback(locks.close)
-    return request
+def _spilling(work: Workspace, overlays: Sequence[Overlay]) -> Steps[list[Any]]:
+    return [(yield from work.spill(overlays, may_give_up=True))]
 
 
 def _no_steps() -> Steps[list[Any]]:

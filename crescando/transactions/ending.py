@@ -45,7 +45,7 @@ class Ending:
         """Return the steps of the commit, or None if it cannot join a round."""
         effects = Effects(locker.listed(), sessions=self._sender.home.sessions)
         for each in self._overlays:
-            if not each.share(effects):
+            if each.layout.schema.fence is not None or not each.share(effects):
                 return None
         return None if effects.is_empty else self.claiming(self._share(rounds, locker, effects))
 

@@ -36,7 +36,8 @@ from crescando.expressions.values.fitting import fitted_column, fitted_value
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
-from crescando.transactions.deferral import ConstraintName, Deferral, current_keys
+from crescando.transactions import write_paths
+from crescando.transactions.deferral import ALL_ROWS, ConstraintName, Deferral, current_keys
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
 from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.overlay import Mark, Overlay, RowChange
@@ -77,6 +78,13 @@ class Tables(Protocol):
 
     def await_validation(self, schema: TableSchema) -> Steps[None]:
         """Wait for the pending constraints of one, and end the statement's attempt with an error."""
+
+    def verify_all_rows(self, table: str, key: ForeignKey | Unique) -> Steps[None]:
+        """Verify a deferred key in all rows of one."""
+
+    @property
+    def forks(self) -> object:
+        """Their forks, or None."""
 
     @property
     def enforcement(self) -> Enforcement:
@@ -145,6 +153,11 @@ class Enforcement:
             table.is_used = True
         return counts
 
+    def is_deferred(self, table: TableSchema, key: ForeignKey | Unique) -> bool:
+        """Return whether the verification of a key waits for the commit."""
+        is_deferred = self.deferred.applies_to(table.name, key)
+        return is_deferred and not (isinstance(key, Unique) and _is_referenced(table, key))
+
     def has_pending(self, table: str) -> bool:
         """See `Deferral.has_pending`."""
         return self.deferred.has_pending(table)
@@ -158,9 +171,15 @@ class Enforcement:
         mark, self._marks = self.deferred.mark(), {}
         try:
             for table, key, values in self.deferred.switch(names, is_deferred):
+                are_many = self._tables.forks is not None and len(values) > write_paths.BUSY_ROWS
                 if isinstance(key, ForeignKey):
                     for link in current_keys(self._tables.catalog(), table, key):
-                        yield from self._verify_references(link, values, is_late=True)
+                        if ALL_ROWS in values or (are_many and key.is_valid):
+                            yield from self._tables.verify_all_rows(*link)
+                        else:
+                            yield from self._verify_references(link, values, is_late=True)
+                elif ALL_ROWS in values or are_many:
+                    yield from self._tables.verify_all_rows(table, key)
                 else:
                     yield from self._verify_deferred_unique(self._table(table), key, list(values))
         except Exception:
@@ -272,9 +291,7 @@ class Enforcement:
             for each in schema.enforced_beyond_key:
                 if isinstance(each, Unique):
                     new_values = _new_values(overlay, each.key, changes)
-                    is_deferred = self.deferred.applies_to(schema.name, each) and not _is_referenced(
-                        schema, each
-                    )
+                    is_deferred = self.is_deferred(schema, each)
                     yield from _lock_vacated(overlay, each, changes, waits=not is_deferred)
                     if is_deferred:
                         self.deferred.add(schema.name, each, dict.fromkeys(new_values, True))
@@ -333,7 +350,7 @@ class Enforcement:
 
 def _referenced(child: Overlay, key: ForeignKey, values: Sequence[Values]) -> Steps[dict[Values, int]]:
     """Count the rows that reference some values, after waiting for the transactions that may delete them."""
-    if child.locker is not None and child.locker.count_others(child.layout.schema.id):
+    if child.locker is not None and child.locker.count_others(child.layout.shared_id):
         yield from child.lock_rows_with(key.columns, values, LockStrength.KEY_SHARE, is_unique=False)
     return (yield from probe_of(child, key.columns).counts(values))
 

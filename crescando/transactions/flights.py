@@ -12,6 +12,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import SchemaChanged
 
+TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
+
 
 def without_frames(error: Exception) -> Exception:
     """Return an error in the form that a transaction stores. Raise only a `copied_error` of it.

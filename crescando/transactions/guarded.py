@@ -13,10 +13,11 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Aggregate, Kind, Parameter, Term
+from crescando.engine.statement.ranges import ranges_of_table
+from crescando.engine.statement.shape import Aggregate, CopyShape, Kind, Parameter, Term
 from crescando.protocol.commits import CommitCertificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
-from crescando.schema import DataType
+from crescando.schema import DataType, TableSchema
 from crescando.scopes import merged
 from crescando.types import Scope
 
@@ -51,9 +52,7 @@ class Guard:
         return self.read(-1 if self.n_rows else 1, aggregates=(Aggregate("sum", weight, "digest"),))
 
 
-def guarded_write(
-    guards: Sequence[Guard], writes: Sequence[Request], *, is_mirror: bool = False, avoids_fence: bool = False
-) -> Request:
+def guarded_write(guards: Sequence[Guard], writes: Sequence[Request], *, is_mirror: bool = False) -> Request:
     """Return the commit that applies all `writes` if all guards hold."""
     steps = [*(guard.check() for guard in guards), *writes]
     ranges = tuple(each.ranges for each in steps)
@@ -63,5 +62,11 @@ def guarded_write(
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple(BatchStep(each.shape, each.parameters, each.schema) for each in steps),
-        entry=encode_certificate(CommitCertificate(expected, ranges, (), is_mirror, avoids_fence)),
+        entry=encode_certificate(CommitCertificate(expected, ranges, (), is_mirror)),
     )
+
+
+def fork_write(table: TableSchema, source: int) -> Request:
+    """Return the step of a commit that replaces the rows of a table by those of the table `source`."""
+    shape = CopyShape(Kind.UPDATE, table.id, table.version, source=source)
+    return Request(shape, (), ranges_of_table(table), schema=table)

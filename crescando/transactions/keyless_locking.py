@@ -41,7 +41,7 @@ from crescando.transactions.sender import Sender
 
 
 class KeylessLockingOverlay(KeylessOverlay):
-    """A write whose hashes do not fit into the commit locks its rows, but is validated by its predicate."""
+    """A large write that has no other path locks its rows, but is validated by its predicate."""
 
     locker: Locker
     _truncation: Request | None = None
@@ -113,7 +113,8 @@ class KeylessLockingOverlay(KeylessOverlay):
 
     def _lock_until_wait(self, identities: Sequence[Values], strength: LockStrength) -> Steps[int]:
         """Lock rows in order, and return how many. It stops after a wait, since they may have moved."""
-        for n_locked, name in enumerate(self._names(identities), 1):
+        yield from self.locker.examine(names := self._names(identities))
+        for n_locked, name in enumerate(names, 1):
             if not self.locker.try_acquire(name, strength):
                 yield from self.locker.acquire(name, strength)
                 return n_locked
@@ -125,7 +126,7 @@ class KeylessLockingOverlay(KeylessOverlay):
         """Lock the stored rows that match a predicate, and return their latest versions that still do."""
         locker, name_of = self.locker, self.layout.lock_namer(self.layout.identity)
         held_before, locked = locker.held.copy(), list[Values]()
-        with self._trails.recording(self.layout.schema.id) as trail:
+        with self._trails.recording(self.layout.shared_id) as trail:
             found = yield from self._search(where, parameters)
             wanted = set(found)
             while pending := sorted(wanted.difference(locked), key=lock_order):
@@ -199,7 +200,7 @@ class KeylessLockingOverlay(KeylessOverlay):
         rows = stored + [row for _, row, _ in self._matching(where, parameters, self._local_rows())]
         if self._fetched or request is self._truncation:
             return request
-        if len(rows) > LISTED_MAX and not self.locker.reserve_hashes(len(rows)):
+        if len(stored) > max(LISTED_MAX, self.reads.sender.rows_max or 0):
             return request
         self._expect_locked(stored)
         self._listed += self._add_stored(stored)

@@ -78,7 +78,7 @@ class TableLayout:
     """Column indices and request builders for one schema version, shared by a session's transactions."""
 
     def __init__(self, schema: TableSchema) -> None:
-        self.schema = schema
+        self.schema, self.shared_id = schema, schema.shared_id
         self.ids = tuple(column.id for column in schema.columns)
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
@@ -180,10 +180,10 @@ class TableLayout:
     def lock_namer(self, columns: Key) -> Callable[[Values], Name]:
         """Return the function that names the lock on values. A foreign key may list columns in any order."""
         if isinstance(columns, Unique):
-            table, number = self.schema.id, (-1 - self.schema.enforced_beyond_key.index(columns),)
+            table, number = self.shared_id, (-1 - self.schema.enforced_beyond_key.index(columns),)
             return lambda values: (table, number, values)
         if (namer := self._lock_namers.get(columns)) is None:
-            table, ids = self.schema.id, [self.ids[index] for index in self.indices_of(columns)]
+            table, ids = self.shared_id, [self.ids[index] for index in self.indices_of(columns)]
             ordered = tuple(sorted(ids))
             order = itemgetter(*map(ids.index, ordered)) if ids != sorted(ids) else None
             namer = self._lock_namers[columns] = lambda x: (table, ordered, order(x) if order else x)

@@ -1,4 +1,4 @@
-"""The locks of a SQL write that runs as a bulk load outside a transaction.
+"""The locks of a SQL write that runs as a bulk load.
 
 A load has too many rows to lock each. It keeps their keys instead, and compares them with the locks of other
 transactions just before its commit. It waits for those that a small write would wait for. From the last
@@ -45,7 +45,7 @@ class LoadLocks:
     """The locks of one load. Call `lock_table`, `watch` its part, call `lock_rows`, commit it, and `close`.
 
     The methods block; `check` raises to end a wait. They do nothing in a session that does not observe
-    locks, or for a transaction's private table.
+    locks, or for a table that a transaction has created. A load into a fork uses the transaction's `locker`.
 
     Attributes
     ----------
@@ -55,15 +55,16 @@ class LoadLocks:
 
     _plan: LoadPlan
 
-    def __init__(self, session: Dispatcher, check: Callable[[], None]) -> None:
+    def __init__(self, session: Dispatcher, check: Callable[[], None], locker: Locker | None = None) -> None:
         self._session, self._check = session, check
-        self._is_active = session.draft is None and session.home.locking.is_default
+        self._is_alone = session.draft is None and session.home.locking.is_default
+        self._is_active = self._is_alone or locker is not None
         self.dispatcher = session.unordered if self._is_active else session
         self._parts: list[dict[str, Column]] = []
         """The columns of the staged rows that the locks depend on."""
         if self._is_active:
             self._table = LockTable.of(session)
-            self._locker = Locker(self._table, session.locking, session.party)
+            self._locker = locker or Locker(self._table, session.locking, session.party)
             self._locker.begin()  # It is not idle while it stages rows.
             self._tables = TableLocks(session, self._locker)
 
@@ -98,9 +99,12 @@ class LoadLocks:
     def close(self) -> None:
         """Release the locks."""
         if self._is_active:
+            self._is_active = False
             self._parts.clear()
+            for each in list(self._table.implicit.values()):
+                each.examined = set()
             self._locker.end_load()
-            self._locker.close()
+            self._locker.close() if self._is_alone else self._locker.end()
             self._tables.close()
 
     def _wait(self, steps: Steps[T]) -> T:
@@ -111,7 +115,7 @@ class LoadLocks:
         yield self._session.order.barrier()
 
     def _lock_table(self, name: str, mode: LockMode) -> Steps[TableSchema | None]:
-        return self._tables.acquire_current(self.dispatcher.catalog, name, mode)
+        return self._tables.acquire_current(self.dispatcher.catalog, name, mode, is_load=True)
 
     def _lock_rows(self) -> Steps[None]:
         plan, locker = self._plan, self._locker
@@ -121,7 +125,12 @@ class LoadLocks:
                 tables[name] = related
         claims = list(self._claims(tables))
         while True:
-            yield from locker.begin_load([each.id for each in tables.values()])
+            yield from locker.begin_load([each.shared_id for each in tables.values()])
+            catalog = self.dispatcher.catalog()
+            if fenced := [x for x in map(catalog.get, tables) if x and x.fence and x.fence.is_lasting]:
+                locker.end_load()  # The commit would wait for that transaction, which may lock further rows.
+                yield from self._tables.await_writable(fenced[0])
+                continue
             busy = []
             for claim in claims:
                 busy += [(lock, claim.strength) for lock in (yield from self._conflicts(claim))]
@@ -147,10 +156,10 @@ class LoadLocks:
     def _conflicts(self, claim: _Claim) -> Steps[list[Name]]:
         """Return the locks of a claim that conflict with other transactions', in the order of the rows."""
         layout = layout_of(self.dispatcher, claim.table)
-        if not self._table.counts.get(claim.table.id):
+        if not self._table.counts.get(layout.shared_id):
             return []
         with self._table.mutex:
-            names = (name for name in self._table.holders if name[0] == claim.table.id)
+            names = (name for name in self._table.holders if name[0] == layout.shared_id)
             held = {name for name in names if self._table.blockers(self._locker, name, claim.strength)}
         name_of, busy = layout.lock_namer(claim.target), dict[Name, Values]()
         for values in self._values(claim.key) if held else ():

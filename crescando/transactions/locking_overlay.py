@@ -7,8 +7,7 @@ these rows and the values that constraints have looked up, so a row that matches
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-
-from msgspec.structs import replace
+from typing import Any
 
 from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
@@ -20,8 +19,9 @@ from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.effects import Effects
-from crescando.transactions.layout import Name, Predicate, TableLayout, Values, conjunction, shifted
+from crescando.transactions.layout import Name, TableLayout, Values
 from crescando.transactions.locks import LockedRow, Locker
 from crescando.transactions.lookups import Found, Lookup
 from crescando.transactions.moves import Trail
@@ -33,7 +33,7 @@ from crescando.transactions.sender import Sender
 from crescando.types import NO_POSITION, Position
 
 LISTED_MAX = 10_000
-"""A write that finds more rows is committed as a statement, restricted to their hashes if those fit."""
+"""A write that finds more rows, but has no large path, is validated by its predicate."""
 
 
 class LockingOverlay(KeyedOverlay):
@@ -45,8 +45,6 @@ class LockingOverlay(KeyedOverlay):
     _truncation: Request | None = None
     _rewritten: Request | None = None
     """The delete that only selects the rows of the current `rewrite`."""
-    _restricted: Request | None = None
-    """The current write, if the commit must restrict it to the rows that it changes now."""
 
     def __init__(self, layout: TableLayout, sender: Sender, locker: Locker, rounds: Rounds) -> None:
         super().__init__(layout, ReadSet(sender), locker)
@@ -75,12 +73,12 @@ class LockingOverlay(KeyedOverlay):
         """Read some rows in the next round, which can return further ones."""
         if not self.has_stored_rows:
             return {}
-        after = self.locker.read_after(self.layout.schema.id)
+        after = self.locker.read_after(self.layout.shared_id)
         found, self.reads.position = yield from self._rounds.look_up(lookup, values, after)
         return found
 
     def _look_up_one(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
-        shape, after = lookup.of_one, self.locker.read_after(self.layout.schema.id)
+        shape, after = lookup.of_one, self.locker.read_after(self.layout.shared_id)
         now = None if shape is None else self._rounds.read_now(shape, values, after)
         if now is None:
             return (yield from self.look_up(lookup, [values])).get(values, [])
@@ -123,7 +121,8 @@ class LockingOverlay(KeyedOverlay):
     def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """See `Overlay.lock`. The statement releases a new value that it does not store."""
         listed = list(values)
-        for each, name in zip(listed, self.layout.lock_names(columns, listed), strict=True):
+        yield from self.locker.examine(names := self.layout.lock_names(columns, listed))
+        for each, name in zip(listed, names, strict=True):
             before = self.locker.held.get(name)
             yield from self.locker.acquire(name, strength)
             if strength is LockStrength.NO_KEY_UPDATE and (before is None or before < strength):
@@ -135,7 +134,8 @@ class LockingOverlay(KeyedOverlay):
         """Lock rows or their absence, and fetch them."""
         locker, layout, unknown = self.locker, self.layout, []
         listed = sorted(set(keys))  # One order avoids deadlocks between statements on several rows.
-        for key, name in zip(listed, self._names(listed), strict=True):
+        yield from locker.examine(names := self._names(listed))
+        for key, name in zip(listed, names, strict=True):
             before, passed = locker.held.get(name), None
             if not locker.try_acquire(name, strength):
                 passed = yield from locker.acquire(name, strength)
@@ -249,7 +249,7 @@ class LockingOverlay(KeyedOverlay):
         layout, where = self.layout, request.shape.where
         if not self.has_stored_rows:
             return self._combine(request, where, self._rows.items(), None)
-        after = self.locker.read_after(layout.schema.id)
+        after = self.locker.read_after(layout.shared_id)
         # A few rows are cheaper to replace here than to exclude in the store.
         if now := self._rounds.read_now(layout.whole_rows(where), request.parameters, after):
             self.reads.position = Position(now[0])
@@ -260,7 +260,7 @@ class LockingOverlay(KeyedOverlay):
     def _read_stored(self, request: Request) -> Steps[ReadOutcome]:
         if not self.has_stored_rows:
             return outcome_of(request.shape, [], self.reads.position)
-        after = self.locker.read_after(self.layout.schema.id)
+        after = self.locker.read_after(self.layout.shared_id)
         if now := self._rounds.read_now(request.shape, request.parameters, after):
             return outcome_of(request.shape, now[1], Position(now[0]))
         return (yield from ReadSet.run_unrecorded(self._sender, [request]))[0]
@@ -307,7 +307,8 @@ class LockingOverlay(KeyedOverlay):
     ) -> Steps[list[Values]]:
         """Drop the keys that others have locked but whose committed rows do not match, as PostgreSQL does."""
         layout, locker, rows, unknown = self.layout, self.locker, {}, []
-        for key, name in zip(keys, self._names(keys), strict=True):
+        yield from locker.examine(names := self._names(keys))
+        for key, name in zip(keys, names, strict=True):
             if locker.is_contended(name) and not self.has_read(key):
                 if (known := locker.seen_row(name, is_committed=True)) is not None and known.layout is layout:
                     rows[key] = known.found
@@ -329,55 +330,33 @@ class LockingOverlay(KeyedOverlay):
         read = Request(shape, parameters, key_ranges(layout.schema, where, parameters), schema=layout.schema)
         skipped, local = self._split_local()
         search = exclude(read, skipped)
-        with self._rounds.trails.recording(layout.schema.id) as trail:
+        with self._rounds.trails.recording(layout.shared_id) as trail:
             keys = yield from self._keys(search)
-            if len(keys) <= LISTED_MAX and request is not self._truncation:
+            # Beside another transaction's fork, a write is large only for lack of its own.
+            if len(keys) <= max(LISTED_MAX, self._sender.rows_max or 0) and request is not self._truncation:
                 self._is_replayable = False
                 claimed = yield from self._claim_following(keys, search, trail, strength)
                 return (dict(self._current(claimed)) | dict(local)).items()
-            locked = yield from self._lock_following(keys, trail, strength)
-        is_whole = request is self._truncation or request is self._rewritten
-        if not is_whole and self.locker.reserve_hashes(len(locked)):
-            self._restricted = request
-            where, parameters = self._among(read, locked)
+            yield from self._lock_following(keys, trail, strength)
         stored = {
             layout.key_of(row): row for row in (yield from self._fetch_stored(where, parameters, skipped))
         }
         self._base.update((key, row) for key, row in stored.items() if not self.has_read(key))
         return (dict(self._current(stored)) | dict(local)).items()
 
-    def _lock_following(
-        self, keys: list[Values], trail: Trail, strength: LockStrength
-    ) -> Steps[list[Values]]:
+    def _lock_following(self, keys: list[Values], trail: Trail, strength: LockStrength) -> Steps[None]:
         """Like `_claim_following`, without fetching the rows."""
         locked: dict[Values, None] = {}
         while keys:
             yield from Overlay.lock(self, self.layout.identity, sorted(keys), strength)
             locked.update(dict.fromkeys(keys))
             keys = [each for each in trail.follow(locked) if each not in locked]
-        return list(locked)
-
-    def _among(self, request: Request, keys: Sequence[Values]) -> Predicate:
-        """Return the predicate of a request, restricted to some keys."""
-        listed, constants = self.layout.among_rows(keys, self.reads.seed(), self.layout.identity)
-        terms = request.shape.where, shifted(listed, len(request.parameters))
-        return conjunction(filter(None, terms)), (*request.parameters, *constants)
-
-    def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
-        self._restricted = None
-        _, changes = yield from super()._evaluate(request)
-        if request is self._restricted and changes:
-            where, parameters = self._among(request, [key for key, _, _ in changes])
-            request = replace(
-                request, shape=replace(request.shape, where=where, names=-1), parameters=parameters
-            )
-        return request, changes
 
     def _keys(self, search: Request) -> Steps[list[Values]]:
         outcome = yield from self._read_stored(search)
         self.reads.position = outcome.position
         # A statement that cannot fetch its rows must fail before it has locked them all.
-        if (n_rows := sum(map(len, outcome.pages))) > LISTED_MAX:
+        if write_paths.is_large(n_rows := sum(map(len, outcome.pages))):
             self._require_room(n_rows, max(n_rows - len(self.locker.held), 0))
         return list(map(hashable, physical_rows(outcome)))
 
@@ -440,6 +419,12 @@ class LockingOverlay(KeyedOverlay):
         yield from self.claim((old for old, _ in moved), LockStrength.UPDATE)
         yield from self.claim(new for _, new in moved)
         return (yield from super()._replace_rows(request, changes))
+
+    def _read_keys(self) -> Iterable[Values]:
+        return self._locked
+
+    def _caches(self) -> list[dict[Any, Any]]:
+        return [self._origins, *self.found.values()]
 
     # The commit.
 

@@ -30,6 +30,7 @@ StoredRow = tuple[int, Values]
 def read_locked(work: Workspace, request: Request, strength: LockStrength) -> Steps[list[Any]]:
     """Lock and read the one row that a request names."""
     work.blind.clear()
+    request = work.redirected(request)
     overlay = work.overlay_for(request)
     assert isinstance(overlay, LockingOverlay)
     try:
@@ -50,6 +51,7 @@ def lock_rows(
     is_ordered: bool,
 ) -> Steps[tuple[list[int], set[StoredRow]]]:
     """Lock the first `n_wanted` available rows; return their indexes and the stored rows now locked."""
+    yield from _examine(work, tables, rows)
     available = (at for at, row in enumerate(rows) if _is_available(work, tables, row))
     chosen, held = list(islice(available, n_wanted and min(n_wanted, len(rows)))), set[StoredRow]()
     if is_ordered:
@@ -67,6 +69,15 @@ def lock_rows(
             if len(locked) < len(keys):
                 break  # Locking the later tables before a moved row could cause a deadlock.
     return chosen, held
+
+
+def _examine(
+    work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], rows: Sequence[Sequence[StoredRow]]
+) -> Steps[None]:
+    assert work.locker is not None
+    for number, (schema, _) in enumerate(tables) if work.rounds.locks.implicit else ():
+        layout, keys = layout_of(work.home, schema), (key for row in rows for at, key in row if at == number)
+        yield from work.locker.examine(layout.lock_names(layout.identity, keys))
 
 
 def _lock_in_order(

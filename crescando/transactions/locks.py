@@ -24,11 +24,11 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice, takewhile
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -56,9 +56,6 @@ from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
 """The locks that a commit lists for other clients. Against those, it relies on validation for the rest."""
-
-HASHES_MAX = 1 << 18
-"""The rows of a transaction's large updates and deletes that its commit names, at up to 32 bytes each."""
 
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
@@ -160,6 +157,22 @@ def _reached(wait: Wait, party: Party, edges: Callable[[Wait], list[Locker]]) ->
     return found
 
 
+class ImplicitLocks(Protocol):
+    """The locks of a `holder` on more rows of a table than it can list; see `forks.row_locks`.
+
+    Another transaction can lock a name in that table only while it is among the `examined`.
+    """
+
+    holder: Locker
+    examined: set[Name]
+
+    def examine(self, requester: Locker, names: Sequence[Name]) -> Steps[None]:
+        """Give the holder those of some locks that are its own."""
+
+    def await_change(self, waiter: Locker, has_changed: Callable[[], bool]) -> Steps[None]:
+        """Wait until the holder may have narrowed its fence, unless the table `has_changed` already."""
+
+
 class LockTable:
     """The locks of the sessions that share a backend. It is thread-safe."""
 
@@ -180,6 +193,7 @@ class LockTable:
         """Those of `waits` that queue like the requests for tables."""
         self.loads: dict[int, Locker] = {}
         """By table, the bulk load that is being committed."""
+        self.implicit: dict[int, ImplicitLocks] = {}
         self._granted: dict[Wait, None] = {}
         """The requests that have their locks, but have not been woken."""
         self._is_ticking = False
@@ -443,7 +457,8 @@ class Locker:
     """Whether its locks belong to the session or to a retried write, and so outlast a transaction."""
 
     _is_lending = _is_offer_withdrawn = _is_committing = _is_cancelled = False
-    _n_hashes = 0
+    saved = 0
+    """The `mark` of the latest savepoint."""
     _lent: frozenset[Name] = frozenset()
     _outcome: Promise[bool] | None = None
     """Whether its commit has left the rows as it offered them."""
@@ -478,10 +493,15 @@ class Locker:
         self.active_s = time.monotonic()
         self._n_running -= 1
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a statement is in progress."""
+        return bool(self._n_running or self.party.wait)
+
     def expire(self, now_s: float) -> bool:
         """Abort the transaction if it has been idle for too long. The caller holds the mutex."""
         idle_s = self._settings.idle_s
-        if self._n_running or self.party.wait or not idle_s:
+        if self.is_running or not idle_s:
             return False
         if now_s - max(self.active_s, self._settings.active_s) < idle_s:
             return False
@@ -500,19 +520,17 @@ class Locker:
             for name, strength in islice(self.held.copy().items(), LOCKS_MAX)
         ]
 
-    def reserve_hashes(self, n_rows: int) -> bool:
-        """Return whether the commit has room to name the rows of a large write, and if so count them."""
-        if has_room := self._n_hashes + n_rows <= HASHES_MAX:
-            self._n_hashes += n_rows
-        return has_room
-
     def read_after(self, table: int) -> int | None:
         """Return the `after` of `Backend.read_now` for a lookup in a table."""
         return self._table.unlocked_writes.get(table, 0) if self._is_in_party else None
 
     def count_others(self, table: int) -> int:
-        """Return an upper bound on the number of a table's rows that other transactions have locked."""
-        return self._table.counts.get(table, 0)
+        """Return an upper bound on the locks of other transactions in a table.
+
+        Implicit locks have none. They count as a multiple of the others, so that a search soon passes them.
+        """
+        n_locks, implicit = self._table.counts.get(table, 0), self._table.implicit.get(table)
+        return n_locks if implicit is None or implicit.holder is self else 8 * (n_locks + 1)
 
     def is_contended(self, name: Name) -> bool:
         """Return whether another transaction may hold a lock on the name."""
@@ -522,6 +540,9 @@ class Locker:
         """Return whether other transactions have locked a primary key, but none has written it."""
         with self._table.mutex:
             others = [each for each in self._table.holders.get(name, ()) if each is not self]
+        implicit = self._table.implicit.get(name[0])
+        if implicit is not None and implicit.holder in others:
+            return False
         return bool(others) and not any(key in each.written.get(name[0], ()) for each in others)
 
     def seen_row(self, name: Name, *, is_committed: bool = False) -> LockedRow | None:
@@ -532,16 +553,63 @@ class Locker:
                     return row
         return None
 
-    def take(self, name: Name, strength: LockStrength) -> None:
+    def take(self, name: Name, strength: LockStrength, is_undoable: bool = True) -> None:
         """Record a lock that no other conflicts with. The caller holds the mutex."""
         table = self._table
-        self._undo.append((self.held, name, self.held.get(name)))
+        if is_undoable:
+            self._undo.append((self.held, name, self.held.get(name)))
         self.held[name] = strength
         table.writers[self] = None
         if name not in table.holders:
             table.counts[name[0]] += 1
             table.holders[name] = {}
         table.holders[name][self] = strength
+
+    def receive(self, name: Name, strength: LockStrength) -> bool:
+        """Make an implicit lock explicit, if it is new and free. The caller holds the mutex."""
+        if (
+            self._is_closed
+            or self.held.get(name, -1) >= strength
+            or self._table.blockers(self, name, strength)
+        ):
+            return False
+        self.take(name, strength, is_undoable=False)
+        return True
+
+    def set_implicit(self, table: int, locks: ImplicitLocks | None) -> None:
+        """Declare its implicit locks in a table, which end with the others."""
+        with self._table.mutex:
+            if locks is not None and not self._is_closed:
+                self._table.implicit[table] = locks
+            elif (known := self._table.implicit.get(table)) is not None and known.holder is self:
+                del self._table.implicit[table]
+
+    def _unexamined_by(self, name: Name) -> ImplicitLocks | None:
+        implicit = self._table.implicit.get(name[0])
+        is_free = implicit is None or implicit.holder is self or not name[1] or name in implicit.examined
+        return None if is_free else implicit
+
+    def examine(self, names: Sequence[Name]) -> Steps[None]:
+        """Make the implicit locks of others on some names of one table explicit, for `try_acquire`."""
+        while self._table.implicit and (unknown := list(filter(self._unexamined_by, names))):
+            if (implicit := self._unexamined_by(unknown[0])) is not None:
+                yield from implicit.examine(self, unknown)
+
+    def forget(self, names: Collection[Name], caches: Iterable[dict[Any, Any]]) -> None:
+        """Release locks that have become implicit, and empty the `caches` of what was read under them.
+
+        Locks stay if they have a waiter, and both stay if they precede the latest savepoint.
+        """
+        ids, kept, released = set(map(id, caches)), [], dict[Name, LockStrength | None]()
+        for cache, key, before in self._undo[self.saved :]:
+            if cache is self.held and before is None and key in names and key not in self._table.waits:
+                released[key] = None
+            elif before is _ABSENT and (id(cache) in ids or (cache is self.rows and key in released)):
+                cache.pop(key, None)
+            elif not (cache is self.held and key in released):
+                kept.append((cache, key, before))
+        self._undo[self.saved :] = kept
+        self.weaken(released)
 
     def try_acquire(self, name: Name, strength: LockStrength) -> bool:
         """Take a lock if that needs no wait."""
@@ -556,6 +624,8 @@ class Locker:
                 raise ReadCancelledError("the transaction was rolled back")
             if (name in table.holders or table.loads) and table.blockers(self, name, strength):
                 return False
+            if table.implicit and self._unexamined_by(name):
+                return False
             if self.is_lasting and not table.can_grant(NameWait(self, name, strength, False)):
                 return False
             self.take(name, strength)
@@ -566,6 +636,8 @@ class Locker:
     ) -> Steps[LockedRow | None]:
         """Take a lock. Return the previous holder's row if it has just committed or lent one."""
         table = self._table
+        if table.implicit:
+            yield from self.examine([name])
         with table.mutex:
             if self.try_acquire(name, strength):
                 return None
@@ -663,13 +735,13 @@ class Locker:
     def _without_loads(
         self, tables: Collection[int], timeout_s: float, then: Callable[[], None]
     ) -> Steps[bool]:
-        """Call `then` under the mutex, once no load involves the tables; return whether one did."""
+        """Call `then` under the mutex, once no other's load involves the tables; return whether one did."""
         locks, has_waited = self._table, False
         while True:
             with locks.mutex:
                 if self._is_closed:
                     raise self.error or ReadCancelledError("the transaction was rolled back")
-                table = next((each for each in tables if each in locks.loads), None)
+                table = next((each for each in tables if locks.loads.get(each, self) is not self), None)
                 if table is None:
                     then()
                     return has_waited
@@ -778,6 +850,10 @@ class Locker:
         with table.mutex:
             self._is_closed, wait, names = True, self.wait, list(self.held)
             table.writers.pop(self, None)
+            if table.implicit:
+                table.implicit = {
+                    key: each for key, each in table.implicit.items() if each.holder is not self
+                }
             if not (names or self.tables or wait or self._outcome):
                 return
             if wait is not None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -29,10 +30,11 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import LargeResultError, read_failed, rows_rejected
 from crescando.engine.statement.shape import Aggregate, Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
-from crescando.errors import ConflictError, TransactionTooLargeError
+from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.effects import Effects
 from crescando.transactions.equal_rows import OCCURRENCE, occurrences
 from crescando.transactions.growth import LocalGrowth
@@ -53,10 +55,11 @@ from crescando.transactions.moves import Moves
 from crescando.transactions.reads import ReadSet, RecordedRead
 from crescando.transactions.row_memory import claim_rows
 from crescando.transactions.sender import Sender
+from crescando.transactions.write_paths import LargeWriteError
 from crescando.types import FULL_RING
 
 CHANGED_MAX = 1 << 20
-"""Maximum number of rows that one update or delete may fetch into the client."""
+"""Maximum number of rows that one update or delete may fetch into the client, if it has no other path."""
 
 _SLICE_ROWS = 128
 """An update that computes strings can pause after so many rows."""
@@ -97,14 +100,17 @@ class Overlay:
         Increases whenever `unfetched` begins to exclude other rows.
     is_partial : bool
         Whether a write reports its rejected rows and applies the others, as storage does. It needs a key.
+    spill_rows : int
+        The size at which it `is_overgrown`.
     """
 
-    n_fetches = 0
+    n_fetches = _n_inserted = 0
     is_partial = False
 
     def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
         self.layout, self.reads, self.locker = layout, reads, locker
         self.log: list[Request] = []
+        self.spill_rows = write_paths.BUFFERED_ROWS
         self.is_used = self.has_all_rows = False
         self._rows: dict[Any, Values | None] = {}
         self._base: dict[Any, Values | None] = {}
@@ -122,6 +128,18 @@ class Overlay:
     def is_small(self) -> bool:
         """Whether there are so few reads and writes that a commit sends them as they are."""
         return len(self.log) <= FEW and len(self.reads.completed) <= FEW
+
+    @property
+    def is_overgrown(self) -> bool:
+        """Whether its writes should move to a fork."""
+        return max(len(self.log), len(self._undo), self._n_inserted) > self.spill_rows and bool(self.log)
+
+    def dependencies(self) -> list[Request]:
+        """Return reads of the stored rows that must stay unchanged even after its writes are in a fork."""
+        return [each.check for each in self.reads.completed]
+
+    def forget_locks(self) -> None:
+        """Release the locks of the rows that it has changed, which are now in a fork."""
 
     @property
     def has_probes(self) -> bool:
@@ -165,7 +183,8 @@ class Overlay:
     def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """Lock values of a unique key, if the transaction takes locks."""
         if self.locker is not None:
-            for name in self.layout.lock_names(columns, values):
+            yield from self.locker.examine(names := self.layout.lock_names(columns, values))
+            for name in names:
                 guard.check()
                 yield from self.locker.acquire(name, strength)
 
@@ -249,6 +268,7 @@ class Overlay:
                     yield from locker.acquire(name, strength)
         if len(new) > 1:  # The order in which storage has returned the rows depends on their placement.
             new.sort(key=lambda each: lock_order(each[0]))
+            yield from locker.examine([name for _, name, _ in new])
         for _, name, strength in new:
             if not locker.try_acquire(name, strength):
                 yield from locker.acquire(name, strength)
@@ -303,12 +323,18 @@ class Overlay:
             return self._rows_of((yield from self.reads.run(capped, is_cached=True)))
         except LargeResultError:
             pass
+        except LargeWriteError:
+            self.reads.completed.pop()  # The large path reads the rows again.
+            raise
         # Too many rows are refused before they are fetched.
         counting = self.layout.shape(
             Kind.READ, request.shape.where, aggregates=(Aggregate("count", None, "n"),)
         )
-        counted = yield from self.reads.run(replace(request, shape=counting))
-        self._require_room(sum(each.block.count(each.index) for each in counted.groups))
+        with suppress(ReadFailedError):  # The fetch records the error.
+            (counted,) = yield from ReadSet.run_unrecorded(
+                self.reads.sender, [replace(request, shape=counting)]
+            )
+            self._require_room(sum(each.block.count(each.index) for each in counted.groups))
         return self._rows_of((yield from self.reads.run(request, is_cached=True)))
 
     def _rows_of(self, outcome: ReadOutcome) -> list[Values]:
@@ -316,10 +342,12 @@ class Overlay:
         return physical_rows(outcome)
 
     def _require_room(self, n_rows: int, n_locks: int = 0) -> None:
+        if (rows_max := self.reads.sender.rows_max) is not None and n_rows > rows_max:
+            raise LargeWriteError(f"the statement changes over {rows_max:,} rows")
         if n_rows > CHANGED_MAX:
             raise TransactionTooLargeError(
-                f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
-                f"{self.layout.schema.name!r}; change them in parts"
+                f"this statement must copy its rows to the client, and so can change at most {CHANGED_MAX:,} "
+                f"rows of table {self.layout.schema.name!r}; change them in parts"
             )
         claim_rows(n_rows, len(self.layout.indices), n_locks)
 
@@ -630,7 +658,7 @@ class KeyedOverlay(Overlay):
         self._is_stale = False
         """Whether two reads found different versions of a row; `compact_reads` then raises a conflict."""
         if locker is not None:
-            locker.written[layout.schema.id] = self._rows
+            locker.written[layout.shared_id] = self._rows
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start looking up the keys that a statement names."""
@@ -649,6 +677,34 @@ class KeyedOverlay(Overlay):
             return
         for key in keys:
             self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+
+    def _is_changed(self, key: Values) -> bool:
+        return key in self._rows and not are_same(self._rows[key], self._base.get(key))
+
+    def _read_keys(self) -> Iterable[Values]:
+        return (key for each in self.reads.completed for key in each.keys)
+
+    def dependencies(self) -> list[Request]:
+        """See `Overlay.dependencies`. No other session can write a row that differs in a fork."""
+        reads = [each.check for each in self.reads.completed if not each.keys]
+        if keys := [key for key in dict.fromkeys(self._read_keys()) if not self._is_changed(key)]:
+            reads.append(self.layout.read(*self._key_predicate(keys)))
+        return reads
+
+    def forget_locks(self) -> None:
+        """See `Overlay.forget_locks`."""
+        if self.locker is None:
+            return
+        layout, changed = self.layout, list(filter(self._is_changed, self._rows))
+        names = set(self._names(changed))
+        for columns, project in layout.unique_keys.items():
+            inserted = (row for key in changed if (row := self._rows[key]) and not self._base.get(key))
+            names.update(layout.lock_names(columns, map(project, inserted)))
+        self.locker.forget(names, self._caches())
+
+    def _caches(self) -> list[dict[Any, Any]]:
+        """Return those in which the locker has recorded its reads."""
+        return [self._origins]
 
     def _key_predicate(self, keys: Collection[Values]) -> Predicate:
         return self.layout.key_predicate(keys, self.reads.seed())
@@ -881,6 +937,7 @@ class KeylessOverlay(Overlay):
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         yield from ()
         if n_rows := rows_of(request):
+            self._n_inserted += n_rows
             self.log.append(request)
         if not request.shape.returning and self.changes is None:
             return Count(FULL_RING, n_rows, 0)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from crescando._clock import time
-from crescando.client.execution.locks import pauses
+from crescando.client.execution.locks import pauses, report_wait
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Parameter, Shape
 from crescando.engine.validate import StaleShape, validate_shape
@@ -33,6 +33,7 @@ from crescando.transactions.commit import (
     commit_request,
     current_tables,
     for_versions,
+    passing_fences,
     position_of,
 )
 from crescando.transactions.reads import RecordedRead
@@ -110,6 +111,7 @@ def _lock(sender: Sender, owner: int, requests: Sequence[Request]) -> Steps[None
                 raise
             if time.monotonic() >= end_s:
                 raise ConflictError(f"the transaction had no effect: {error.reason}") from None
+        report_wait(backend, tables)
         yield next(waits)
         yield backend.refresh_catalog()
 
@@ -130,7 +132,8 @@ def _certify(
     """Submit an ordinary commit for the current versions of its tables."""
     backend = sender.home.backend
     request = commit_request(reads, writes, locks, backend.request_bytes_max)
-    (pending,) = sender.send([for_versions(request, backend.catalog().values())])
+    request = for_versions(request, backend.catalog().values())
+    (pending,) = sender.send([passing_fences(sender, request)[0] or request])
     on_sent()
     yield pending
     return position_of(pending)

@@ -32,7 +32,7 @@ from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
 from crescando.protocol.commits import CONFLICT_MESSAGE, digests_of
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
-from crescando.transactions.layout import Values
+from crescando.transactions.layout import TableLayout, Values
 from crescando.transactions.limits import KEYS_MAX, LimitedShape
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING, Position
@@ -213,6 +213,12 @@ class ReadSet:
         """Wait for the digest of a read from `start_check`, and record it."""
         yield from read.sent
         self._record(read, digest_of(read.sent[0].result()) if read.sent else None, read.positions)
+
+    def record_table(self, layout: TableLayout) -> Steps[None]:
+        """Have the commit require that a whole table is unchanged."""
+        check, _ = self._check(layout.read(None, ()))
+        (outcome,) = yield from self.run_unrecorded(self.sender, [check])
+        self._record(RecordedRead(check, check, (), ()), digest_of(outcome), [outcome.position])
 
     def _record(self, read: RecordedRead, digest: int | None, positions: Sequence[int]) -> None:
         read.digest, read.positions, read.sent = digest, positions, ()

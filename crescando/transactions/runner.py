@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -16,16 +17,19 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
+    MemoryFullError,
     ReadFailedError,
     RefusedError,
     RowsRejectedError,
     StatementError,
+    TableChangedError,
     TransactionTooLargeError,
 )
 from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.commit import validate_read_only
 from crescando.transactions.conflicts import depends_on_rows, write_resolving
 from crescando.transactions.enforcement import Write
@@ -33,16 +37,18 @@ from crescando.transactions.layout import layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locking_reads import read_locked
 from crescando.transactions.locks import Locker
+from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.overlay import Mark, Overlay
 from crescando.transactions.read_point import Repeats
 from crescando.transactions.row_statements import ByKey, row_statement
 from crescando.transactions.table_locks import LockMode
 from crescando.transactions.versions import bound_to, is_equivalent
 from crescando.transactions.workspace import Workspace, schema_conflict
+from crescando.transactions.write_paths import LargeWriteError
 
 V = TypeVar("V")
 
-RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError, MemoryFullError
 """Errors after which the transaction continues without the statement."""
 
 
@@ -53,16 +59,13 @@ class StatementRunner:
     """The latest generation of identity values, which a rollback must settle."""
 
     def __init__(self, work: Workspace) -> None:
-        self._work, self._home, self._sender = work, work.home, work.sender
+        self._work, self._sender = work, work.sender
         self._locker, self._blind = work.locker, work.blind
 
     def statement(self, steps: Steps[list[Any]], repeats: Repeats) -> Steps[list[Any]]:
         """Run a statement, between taking the snapshot and validating a transaction that has not written."""
         if self._work.needs_snapshot:
-            yield from self._sender.take_snapshot()
-            self._work.needs_snapshot = False
-            if self._work.draft is not None and (snapshot := self._sender.snapshot) is not None:
-                snapshot.schemas = self._work.draft.catalog.over(snapshot.schemas)
+            yield from self._work.take_snapshot()
         outcomes = yield from steps if self._locker is None else self.locking(self._locker, steps)
         if any(each.log for each in self._work.overlays.values()):
             self._work.read_point.close()
@@ -72,7 +75,7 @@ class StatementRunner:
 
     def locking(self, locker: Locker, steps: Steps[V]) -> Steps[V]:
         """Run a statement, which keeps its locks only if it succeeds."""
-        mark, has_failed, home = locker.begin(), True, self._home
+        mark, has_failed, home = locker.begin(), True, self._work.home
         try:
             if home.backend is not home.unordered.backend:
                 yield home.order.barrier()
@@ -85,7 +88,7 @@ class StatementRunner:
             raise
         finally:
             locker.end()
-            for each in self._work.overlays.values():
+            for each in [*self._work.overlays.values()]:
                 each.end_statement(has_failed=has_failed)
         return outcomes
 
@@ -113,19 +116,21 @@ class StatementRunner:
         has_keys: bool = True,
     ) -> Steps[Any]:
         """Return the outcome of a statement on one row, or else the request that the overlay must execute."""
-        locker, home = self._locker, self._home
+        locker, home = self._locker, self._work.home
         assert locker is not None
         assert request.schema is not None
         if request.schema.options and request.schema.followed:
             return request
         if request.schema.blocks_writes or request.schema.fence:
             return request
+        if self._work.forks is not None and self._work.forks.current(request.schema) != request.schema:
+            return request
         if request.shape.kind is not Kind.READ or strength is not None:
             mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
             if not locker.try_lock_table(request.schema.id, mode):
                 return request
         overlay: Any = self._work.overlay_of(request.schema)
-        if (plan := row_statement(overlay.layout, request)) is None:
+        if len(overlay.log) > overlay.spill_rows or (plan := row_statement(overlay.layout, request)) is None:
             return request
         mark, outcome = locker.begin(), None
         try:
@@ -139,7 +144,7 @@ class StatementRunner:
                     if (
                         generated := (
                             yield from plan.generated(
-                                overlay, request, self._work.backend, self._home.current_values
+                                overlay, request, self._work.backend, self._work.home.current_values
                             )
                         )
                     ) is None:
@@ -172,23 +177,24 @@ class StatementRunner:
         is_recorded: bool,
     ) -> Steps[list[Any]]:
         """Execute a statement on one table; `overlay` is set if its lookups have been started."""
-        schema = parts[0][0].schema
+        if self._work.forks is not None:
+            overlay, parts = self._redirected(overlay, parts)
+        schema, is_write = parts[0][0].schema, parts[0][0].shape.kind is not Kind.READ
         assert schema is not None
+        run = self._write_by_size if is_write else self.run
         try:
             if overlay is not None and self._work.overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
             if parts[0][0].shape.columns and not schema.declared_key:
                 yield from self._work.confirm(schema)
-            return (yield from self.run(overlay, parts, sources, is_recorded))
+            return (yield from run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
             catalog = yield from self._changed_catalog(error, schema, overlay)
         # Without a snapshot, a locking transaction follows any number of changes, as by a series of loads.
         follows_changes = self._locker is not None and self._sender.snapshot is None
         while True:
             while follows_changes and parts[0][0].shape.kind is not Kind.READ:
-                if (current := catalog.get(schema.name)) is None or not (
-                    current.blocks_writes or current.fence
-                ):
+                if (current := catalog.get(schema.name)) is None or not current.stops_transactions:
                     break
                 yield from self._work.table_locks.await_writable(current)
                 catalog = self._work.catalog()
@@ -196,7 +202,7 @@ class StatementRunner:
             rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
             parts = [writes_of(request) for request, _ in rebound]
             try:
-                outcomes = yield from self.run(None, parts, sources, is_recorded)
+                outcomes = yield from run(None, parts, sources, is_recorded)
             except (SchemaChanged, RefusedError) as error:
                 if not follows_changes or (schema := parts[0][0].schema) is None:
                     raise
@@ -207,10 +213,93 @@ class StatementRunner:
                 pairs = zip(outcomes, rebound, strict=True)
                 return [Resent(outcome, finish) if finish else outcome for outcome, (_, finish) in pairs]
 
+    def _redirected(
+        self, overlay: Overlay | None, parts: list[list[Request]]
+    ) -> tuple[Overlay | None, list[list[Request]]]:
+        """Bind a statement to the fork that its table has received since it was queued."""
+        first = self._work.redirected(parts[0][0])
+        if first is not parts[0][0]:
+            return None, [list(map(self._work.redirected, each)) for each in parts]
+        return overlay if overlay in self._work.overlays.values() else None, parts
+
+    def _write_by_size(
+        self, overlay: Overlay | None, parts: list[list[Request]], sources: Sequence[Rebindable], _: bool
+    ) -> Steps[list[Any]]:
+        """Like `run`, for a write that may need the large path; see `write_paths`."""
+        work, first = self._work, parts[0][0]
+        assert first.schema is not None
+        if (buffered := work.overlays.get(first.schema.name)) is not None and buffered.is_overgrown:
+            yield from work.spill([buffered], may_give_up=True)
+            overlay, parts = self._redirected(overlay, parts)
+        is_single = len(parts) == len(parts[0]) == 1 and not (first.shape.columns or first.numbered)
+        if not is_single and not write_paths.is_large_insert(parts):
+            may_be_divided = len(parts) > 1 and getattr(sources[0], "may_be_divided", False)
+            return (
+                yield from self._small(
+                    overlay, parts, sources, write_paths.LARGE_ROWS if may_be_divided else None
+                )
+            )
+        if is_single and not (
+            work.backend.long_tables and (yield from write_paths.is_estimated_large(work.home, parts[0][0]))
+        ):
+            try:
+                return (yield from self._small(overlay, parts, sources, write_paths.LARGE_ROWS))
+            except LargeWriteError:
+                pass
+        for may_give_up in (write_paths.count_rows(parts) <= write_paths.BUSY_ROWS, False):
+            try:
+                return (yield from self._large(parts, sources, may_give_up=may_give_up))
+            except BusyTableError:
+                with suppress(LargeWriteError):
+                    return (
+                        yield from self._small(*self._redirected(None, parts), sources, write_paths.BUSY_ROWS)
+                    )
+            except UnmergeableError:
+                break
+        return (yield from self.run(*self._redirected(None, parts), sources, True))
+
+    def _small(
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        rows_max: int | None,
+    ) -> Steps[list[Any]]:
+        """Write in the overlay, or raise `LargeWriteError` if that would fetch more than `rows_max`."""
+        self._sender.rows_max = rows_max
+        try:
+            return (yield from self.run(overlay, parts, sources, True))
+        finally:
+            self._sender.rows_max = None
+
+    def _large(
+        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, may_give_up: bool
+    ) -> Steps[list[Any]]:
+        from crescando.transactions.forks.statement import in_worker
+        from crescando.transactions.forks.writes import write_large
+
+        work, table = self._work, parts[0][0].schema
+        assert table is not None
+        if work.home.backend is not work.home.unordered.backend:
+            yield work.home.order.barrier()
+        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
+        if not getattr(sources[0], "checks_skipped_rows", True) and table.is_constrained:
+            raise UnmergeableError
+        write = partial(write_large, parts=parts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
+        try:
+            return (yield from in_worker(work, table, write))
+        except TableChangedError:
+            raise SchemaChanged from None
+        except (StatementError, RowsRejectedError) as error:
+            error._is_confirmed = True  # The fork has changed the catalog, but has not caused the error.
+            raise
+
     def _changed_catalog(
         self, error: Exception, schema: TableSchema, overlay: Overlay | None
     ) -> Steps[Catalog]:
         """Return the catalog for another attempt after a refusal, or raise the statement's error."""
+        if isinstance(error, MemoryFullError):
+            raise error
         catalog = yield from self._work.refreshed_catalog()
         if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
             raise error
@@ -237,6 +326,12 @@ class StatementRunner:
             if has_identities(parts):
                 return (yield from self._run_generating(parts, sources))
             overlay = self.prefetch(parts)
+        if (
+            self._locker is not None
+            and overlay.layout.schema.fence
+            and parts[0][0].shape.kind is not Kind.READ
+        ):
+            yield from self._work.await_fence(list(chain.from_iterable(parts)))
         if parts[0][0].arbiters is not None:
             steps = self._run_arbitrated(overlay, parts, sources)
         else:
@@ -249,7 +344,7 @@ class StatementRunner:
 
     def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
-        home, writes = self._home, list(chain.from_iterable(parts))
+        home, writes = self._work.home, list(chain.from_iterable(parts))
         overlay = self._work.overlay_for(writes[0])
         planned = overlay.layout.schema
         counted = self._counters_of(planned)
@@ -351,6 +446,7 @@ class StatementRunner:
         """Read any tables in a single state."""
         self._blind.clear()
         reads: list[tuple[Overlay, Request]] = []
+        requests = list(map(self._work.redirected, requests))
         try:
             for each in requests:
                 self._work.check_schema(each)
@@ -376,11 +472,26 @@ class StatementRunner:
 
     def truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
         """Empty all of the tables, or none."""
+        self._sender.rows_max = write_paths.LARGE_ROWS
+        try:
+            if not any(write_paths.may_be_long(self._work.home, each) for each in tables):
+                with suppress(LargeWriteError):
+                    return (yield from self._truncate_small(tables))
+        finally:
+            self._sender.rows_max = None
+        from crescando.transactions.forks.statement import in_worker
+        from crescando.transactions.forks.writes import truncate_large
+
+        with suppress(UnmergeableError):
+            return [(yield from in_worker(self._work, tables[0], partial(truncate_large, tables=tables)))]
+        return (yield from self._truncate_small(tables))
+
+    def _truncate_small(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
         self._blind.clear()
         marks: dict[Overlay, Mark] = {}
         try:
             for schema in tables:
-                delete = layout_of(self._home, schema).delete(None, ())
+                delete = self._work.redirected(layout_of(self._work.home, schema).delete(None, ()))
                 self._work.check_schema(delete)
                 require_writable(schema)
                 yield from self._work.await_table(schema) if self._locker else ()

@@ -61,12 +61,18 @@ class Savepoints:
         work = self._work
         savepoint.deferral = work.used_enforcement.deferred.mark() if work.used_enforcement else None
         savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
+        if self._locker is not None:
+            self._locker.saved = savepoint.locks
         savepoint.marks = {each: each.mark() for each in self._overlays}
         savepoint.definitions = work.draft.mark() if work.draft else None
         savepoint.table_locks = work.used_table_locks.mark() if work.used_table_locks else 0
 
     def _revert(self, savepoint: _Savepoint) -> None:
-        work = self._work
+        work, retained = self._work, {}
+        saved = savepoint.definitions.tables if savepoint.definitions else {}
+        forks = work.forks if work.draft and saved != work.draft.catalog.definitions.tables else None
+        if forks is not None:
+            retained = forks.before_rollback(saved)
         if work.used_enforcement is not None:
             work.used_enforcement.deferred.revert(savepoint.deferral)
         del self._failed[savepoint.n_failed :]
@@ -74,14 +80,17 @@ class Savepoints:
             each.revert(savepoint.marks.get(each, EMPTY))
         if self._locker is not None:
             self._locker.revert(savepoint.locks)
+            self._locker.saved = savepoint.locks
             # DDL no longer waits for the tables that have been unlocked, so it must not cause a conflict.
             locked = {table for table, _ in self._locker.tables.copy()}
             for each in self._overlays:
-                if not (each.layout.schema.id in locked or each.log or each.reads.completed):
+                if not (each.layout.shared_id in locked or each.log or each.reads.completed):
                     each.is_used = False
         if work.draft is not None:
-            work.draft.revert(savepoint.definitions, savepoint.marks)
+            work.draft.revert(savepoint.definitions, savepoint.marks, retained)
             if self._locker is not None and work.mode.is_read_committed:
                 work.draft.retain_reads({table for table, _ in self._locker.tables.copy()})
+        if forks is not None:
+            forks.end_statement()
         if work.used_table_locks is not None:
             work.used_table_locks.revert(savepoint.table_locks)

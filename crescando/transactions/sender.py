@@ -36,6 +36,7 @@ class Sender:
         "commit",
         "home",
         "private",
+        "rows_max",
         "snapshot",
     )
 
@@ -43,6 +44,8 @@ class Sender:
         self.home = home
         self.snapshot: Snapshot | None = None
         self.private: Collection[int] = ()
+        self.rows_max: int | None = None
+        """While a write has the large path as its alternative, the rows that one of its reads may fetch."""
         self.commit: Pending | None = None
         """The latest result of `send_commit`. It has a number once the store has it."""
         self._finalizer: Finalizer | None = None
@@ -128,6 +131,11 @@ class Sender:
             else:
                 pendings.append(next(known) if _has_table(snapshot, each) else _no_rows(snapshot, each))
         return pendings
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether an operation is in flight."""
+        return not all(each.done() for each in self._sent)
 
     def check_running(self) -> None:
         """Raise `ReadCancelledError` after `stop`."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from crescando._clock import time
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import pauses, result_steps
+from crescando.client.execution.locks import pauses, report_wait, result_steps
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
 from crescando.errors import DeadlockError, LockNotAvailableError, ReadCancelledError
@@ -39,6 +39,9 @@ class TableLocks:
     They are `is_lasting` if they stay while a write is retried, so that a retry cannot resolve a deadlock.
     """
 
+    has_fences = False
+    """Whether the transaction has fenced tables, for which other clients may wait."""
+
     def __init__(self, session: Dispatcher, rows: Locker | None, *, is_lasting: bool = False) -> None:
         from crescando.transactions.locks import Locker, LockTable
 
@@ -52,12 +55,12 @@ class TableLocks:
         self, table: TableSchema, mode: LockMode, *, waits: bool = True, is_courteous: bool = False
     ) -> Steps[bool]:
         """Take a lock, and return whether that needed a wait. Later requests pass one that `is_courteous`."""
-        if not (waits or self._locker.try_lock_table(table.id, mode)):
+        if not (waits or self._locker.try_lock_table(table.shared_id, mode)):
             raise unavailable(table)
-        return (yield from self._locker.lock_table(table.id, mode, is_courteous=is_courteous))
+        return (yield from self._locker.lock_table(table.shared_id, mode, is_courteous=is_courteous))
 
     def acquire_current(
-        self, catalog: Callable[[], Catalog], name: str, mode: LockMode
+        self, catalog: Callable[[], Catalog], name: str, mode: LockMode, *, is_load: bool = False
     ) -> Steps[TableSchema | None]:
         """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
         from crescando.transactions.locks import LockTable
@@ -66,7 +69,8 @@ class TableLocks:
         while (table := catalog().get(name)) is not None and table != locked:
             yield from self.acquire(table, mode)
             # A load ends by itself, and the caller can prepare its rows meanwhile.
-            if table.locked_by and table.id not in locks.loads:
+            is_passable = table.fence is not None and table.fence.is_lasting and not is_load
+            if table.locked_by and table.id not in locks.loads and not is_passable:
                 yield from self.await_writable(table)
             locked = table
         return table
@@ -87,7 +91,7 @@ class TableLocks:
 
     def await_writable(self, table: TableSchema) -> Steps[None]:
         """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
-        from crescando.transactions.locks import lock_timeout
+        from crescando.transactions.locks import LockTable, lock_timeout
 
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend, timeout_s = self._session.unordered.backend, self._session.locking.timeout_s
@@ -95,10 +99,18 @@ class TableLocks:
         while (
             table.locked_by and (yield from result_steps(backend.refresh_catalog())).get(table.name) == table
         ):
+            report_wait(backend, [table])
+            implicit = LockTable.of(self._session).implicit.get(table.id)
+            if implicit is not None and implicit.holder.party is not self._locker.party:
+                yield from implicit.await_change(
+                    self._locker, lambda: backend.catalog().get(table.name) != table
+                )
+                waits, start_s = pauses(self._session), time.monotonic()
             waited_s = time.monotonic() - start_s
             if timeout_s and waited_s >= timeout_s:
                 raise lock_timeout()
-            if waited_s >= REMOTE_WAIT_S and any(held != table.id for held, _ in self._locker.tables):
+            holds_others = self.has_fences or any(held != table.id for held, _ in self._locker.tables)
+            if waited_s >= REMOTE_WAIT_S and holds_others:
                 raise DeadlockError(
                     f"possible deadlock: another client has kept {table.name!r} locked for "
                     f"{REMOTE_WAIT_S:g} s; run the transaction again"

@@ -28,6 +28,12 @@ def is_equivalent(old: TableSchema, new: TableSchema | None) -> bool:
     )
 
 
+def has_same_definition(old: TableSchema, new: TableSchema) -> bool:
+    """Like `is_equivalent` without locks, but also for a table and its fork."""
+    as_old = replace(new.unlocked(), id=old.id, first_id=old.first_id, origin=old.origin)
+    return old.stable_id == new.stable_id and is_equivalent(old.unlocked(), as_old)
+
+
 def bound_to(request: Request, table: TableSchema) -> Request:
     """Return a request for another table or version, which has the columns that it uses."""
     shape = request.shape

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import weakref
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import structs
 
+from crescando._threads import Future
+from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
 from crescando.errors import (
-    LOCKED,
     ConflictError,
     ReadCancelledError,
     ReadLostError,
@@ -33,8 +37,10 @@ from crescando.transactions.layout import layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locks import Locker
 from crescando.transactions.lookups import Lookup
+from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.mode import Mode
 from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Overlay
+from crescando.transactions.passage import passage_for
 from crescando.transactions.read_point import ReadPoint
 from crescando.transactions.reads import ReadSet
 from crescando.transactions.rounds import Rounds
@@ -44,12 +50,13 @@ from crescando.transactions.versions import carry_over, is_equivalent
 
 if TYPE_CHECKING:
     from crescando.transactions.drafts.draft import Draft
+    from crescando.transactions.forks.tables import ForkedTables
 
 
 class Workspace:
     """The state that the statements, savepoints and commit of a transaction share.
 
-    It has no reference to the transaction's dispatcher, so an abandoned one releases its locks at once.
+    It has only a weak reference to the `transaction`, so an abandoned one releases its locks at once.
     `home` is the session's dispatcher.
     """
 
@@ -57,14 +64,21 @@ class Workspace:
     rounds: Rounds
     """Set together with `locker`."""
     draft: Draft | None = None
+    forks: ForkedTables | None = None
+    may_fork = True
+    """False for the transaction of a single write, whose caller chooses its path."""
+    busy: Waitable | None = None
+    """Completes at the end of a large statement, for which all others wait."""
+    released: Future[Any] | None = None
+    """The request with which the store discards the draft."""
     ending: Ending | None = None
     used_table_locks: TableLocks | None = None
     """None until `table_locks` is first used."""
     used_enforcement: Enforcement | None = None
     """None until `enforcement` is first used."""
 
-    def __init__(self, home: Dispatcher, backend: Backend, mode: Mode) -> None:
-        self.home, self.backend = home, backend
+    def __init__(self, transaction: Dispatcher, home: Dispatcher, mode: Mode) -> None:
+        self.home, self.backend, self._transaction = home, transaction.backend, weakref.ref(transaction)
         self.mode, self.needs_snapshot = mode, mode.reads_snapshot
         self.sender = Sender(home)
         self.overlays: dict[str, Overlay] = {}
@@ -92,6 +106,93 @@ class Workspace:
             self.used_enforcement = Enforcement(self)
         return self.used_enforcement
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a large statement is running."""
+        busy = self.busy
+        return busy is not None and not busy.done()
+
+    def use_draft(self) -> Draft:
+        """Return the `draft`, whose catalog the transaction then uses."""
+        from crescando.transactions.drafts.backend import PrivateBackend
+        from crescando.transactions.drafts.draft import Draft
+
+        if self.draft is None:
+            before_change = partial(Workspace.before_change, weakref.proxy(self))
+            self.draft = draft = Draft(self.sender, self.overlays, self.table_locks, before_change)
+            self.backend = cast(
+                "Backend", PrivateBackend(self.home.unordered.backend, draft, draft.catalog.current)
+            )
+            if (transaction := self._transaction()) is not None:
+                transaction.backend = self.backend
+        return self.draft
+
+    def use_forks(self) -> ForkedTables:
+        """Return the `forks`, for a large statement."""
+        from crescando.transactions.forks.tables import ForkedTables
+
+        self.blind.clear()
+        self.read_point.close()
+        if self.forks is None:
+            self.forks = ForkedTables(self, self.use_draft())
+        return self.forks
+
+    def redirected(self, request: Request) -> Request:
+        """See `ForkedTables.redirected`."""
+        return request if self.forks is None else self.forks.redirected(request)
+
+    def spill(self, overlays: Sequence[Overlay], *, may_give_up: bool) -> Steps[bool]:
+        """Move the writes of some tables to forks; return False if they must stay in the client."""
+        from crescando.transactions.forks.statement import in_worker
+
+        tables = [each.layout.schema for each in overlays]
+        try:
+            yield from in_worker(
+                self, tables[0], lambda change: change.forked(tables, may_give_up=may_give_up)
+            )
+        except UnmergeableError:
+            for each in overlays:
+                each.spill_rows = 2 * each.spill_rows + 1
+            return False
+        return True
+
+    def verify_all_rows(self, table: str, key: ForeignKey | Unique) -> Steps[None]:
+        """See `ForkedChange.verify_all_rows`."""
+        from crescando.transactions.forks.statement import in_worker
+
+        return in_worker(self, self.catalog()[table], lambda change: change.verify_all_rows(table, key))
+
+    def take_snapshot(self) -> Steps[None]:
+        """Take the first snapshot, or a later one in which all reads so far must have the same results."""
+        yield from self.sender.take_snapshot()
+        self.needs_snapshot = False
+        if self.draft is not None and (snapshot := self.sender.snapshot) is not None:
+            catalog = self.draft.catalog
+            snapshot.schemas = catalog.over(snapshot.schemas)
+            if self.forks is not None:
+                own = {
+                    x
+                    for x, y in catalog.definitions.tables.items()
+                    if y and y.origin < 0 and catalog.is_new(x)
+                }
+                self.sender.private = own.intersection(self.sender.private) | self.draft.deferred_ids
+                shared = [each for each in self.overlays.values() if each.layout.schema.id not in own]
+                yield from self.draft.rows.validate(shared, is_complete=True)
+
+    def abort(self, error: Exception) -> None:
+        """Fail all later statements, and release the locks; any thread may call this."""
+        self.fatal = self.fatal or error
+        self.release_locks()
+
+    def release_locks(self) -> None:
+        """Release the locks, after withdrawing a commit that would otherwise be sent without them."""
+        if (locker := self.locker) is not None:
+            locker.close() if self.ending is None else self.ending.release(locker)
+        if (locks := self.used_table_locks) is not None and self.released is None:
+            # The waiters for table locks must find the tables unlocked in the catalog too.
+            request = self.released = None if self.draft is None else self.draft.close()
+            locks.close() if request is None else request.add_done_callback(locks.close)
+
     def catalog(self) -> Catalog:
         """Return the tables that statements are planned for: as the snapshot has them, if there is one."""
         current, snapshot = self.backend.catalog(), self.sender.snapshot
@@ -107,6 +208,8 @@ class Workspace:
 
     def overlay_of(self, schema: TableSchema) -> Overlay:
         """Return a table as the transaction sees it."""
+        if self.forks is not None:
+            schema = self.forks.current(schema)
         overlay = self.overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             # A statement that waits after its first writes has yet to set `is_used`.
@@ -149,13 +252,28 @@ class Workspace:
         """Lock a table for a statement; raise `SchemaChanged` if the previous holder has changed it."""
         if schema is None or self.locker is None:
             return
+        if self.forks is not None:
+            schema = self.forks.current(schema)
         has_waited = yield from self.locker.lock_table(schema.id, mode)
         if self.rounds.locks.loads:
             has_waited |= yield from self.locker.await_load(schema.id)
         # Later statements could need what a fence protects, and the commit must not find their rows changed.
-        if is_locked := schema.blocks_writes or schema.fence is not None:
+        if is_locked := schema.locked_by is not None and schema.stops_transactions:
             yield from self.table_locks.await_writable(schema)
         if (has_waited or is_locked) and self.catalog().get(schema.name) != schema:
+            raise SchemaChanged
+
+    def await_fence(self, writes: Sequence[Request]) -> Steps[None]:
+        """Wait if another transaction's fence would stop the commit of some writes to one table.
+
+        Raises `SchemaChanged` after a wait. The rows that a transaction of this client has written need no
+        test here, since they have locks.
+        """
+        table = writes[0].schema
+        assert table is not None
+        passage = passage_for(self.home, writes, compares=table.id not in self.rounds.locks.implicit)
+        if self.sender.snapshot is None and (passage is None or not (yield from passage.is_open(self.home))):
+            yield from self.table_locks.await_writable(table)
             raise SchemaChanged
 
     def await_validation(self, schema: TableSchema) -> Steps[None]:
@@ -211,9 +329,7 @@ class Workspace:
         old = overlay.layout.schema
         if not (overlay.is_used or overlay.log) or (new := catalog.get(old.name)) == old:
             return False
-        # Concurrent statements could have reads of the old version in flight.
-        can_carry_over = self.mode.locks and self.mode.is_read_committed and self.home.party is not None
-        return not (can_carry_over and is_equivalent(old, new))
+        return not is_equivalent(old, new)
 
     def raise_change(self, error: Exception, overlays: Iterable[Overlay]) -> Steps[None]:
         """Raise the error of a statement on several tables, if a schema change has caused its refusal."""
@@ -248,12 +364,6 @@ class Workspace:
         used = [each.layout.schema for each in self.overlays.values()]
         if isinstance(error, SchemaChanged) or is_contention(error):
             return schema_conflict(used, self.backend.catalog())
-        if isinstance(error, ConflictError):  # Storage gives one reason for all locks.
-            for each in used:
-                if each.fence and f"{LOCKED}: {each.name!r}" in str(error):
-                    return ConflictError(
-                        f"table {each.name!r} is locked by a large write; run the transaction again"
-                    )
         return error
 
 

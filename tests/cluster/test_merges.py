@@ -261,7 +261,7 @@ PROPOSED = "INSERT INTO t SELECT id, id FROM s WHERE id >= ? ON CONFLICT"
 )
 def test_the_size_of_a_statement_does_not_change_its_outcome(definition, statement, monkeypatch):
     def outcome(large_rows):
-        monkeypatch.setattr("crescando.transactions.merging.merge.LARGE_ROWS", large_rows)
+        monkeypatch.setattr("crescando.transactions.write_paths.LARGE_ROWS", large_rows)
         with crescando.open() as store:
             _two_tables(store, definition, 100)
             try:
@@ -332,24 +332,25 @@ def test_replacing_and_ignoring_do_not_depend_on_the_size(definition, action, me
     assert merges.call_count == 4
 
 
-def test_a_transaction_learns_that_a_merge_has_locked_its_table():
+def test_a_transaction_conflicts_only_with_what_a_merge_has_fenced():
     with crescando.open() as store, ThreadPoolExecutor(1) as pool:
         during, after = filled(store).session("during").begin(), store.session("after").begin()
-        for transaction in (during, after):
-            transaction.sql("UPDATE t SET visits = 1 WHERE id = 1")
+        during.sql("UPDATE t SET visits = 1 WHERE id = 1")
+        after.sql("UPDATE t SET visits = 1 WHERE id = 2")
+        after.sql("SELECT sum(n) FROM t")
         with paused() as reached:
             large = pool.submit(store.sql, JOINED)
             assert reached.wait(60)
-            with pytest.raises(ConflictError, match="locked by a large write"):
-                during.commit()
+            during.commit()
             with (
                 pytest.raises(ConflictError, match="locked by a large write"),
                 store.session("late").begin() as late,
             ):
                 late.sql("UPDATE t SET n = 1 WHERE id = 1")
         large.result()
-        with pytest.raises(ConflictError, match="locked by a large write"):
+        with pytest.raises(ConflictError):
             after.commit()
+        assert store.sql("SELECT id FROM t WHERE visits = 1").rows() == [(1,)]
 
 
 def test_actions_update_rows_that_are_already_staged(merges):

@@ -38,7 +38,7 @@ from crescando.protocol import messages as direct
 from crescando.protocol import migration as copying
 from crescando.protocol import pins as pinned
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
-from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare
+from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare, Waiting
 from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.protocol.samples import SampleReply, SampleRequest
@@ -213,6 +213,7 @@ MESSAGES: list[Any] = [
     Estimate(8, (b"shape", b"parameters")),
     Prepare(8, b"token", ((b"shape", b"parameters"),), (b"check", b""), 5),
     EndPreparation(8, b"token"),
+    Waiting(9, (1, 2)),
     BranchReply(8, "full", 5, "a reason"),
     LongTables((LongTable(1, 9, {}, RowSample(2, 4.5, {0: SampledColumn(DataType.BYTES, [b"a", None])})),)),
     LongTables((LongTable(1, 70_000, {0: 0.0, 1: 0.5}),)),

@@ -5,12 +5,15 @@ import gc
 import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
+from unittest.mock import Mock
 
 import pytest
 
 import crescando
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
-from crescando.transactions import locking_overlay, locks, rounds
+from crescando.transactions import locking_overlay, locks, rounds, write_paths
+from crescando.transactions.forks.statement import ForkedChange
+from crescando.transactions.merging.errors import UnmergeableError
 from tests.scale import quick_cover
 
 
@@ -214,7 +217,7 @@ def test_a_write_changes_only_the_rows_that_it_found(store, monkeypatch, n_state
 
 
 def test_a_large_write_changes_only_the_rows_that_it_found(store, monkeypatch):
-    monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
+    monkeypatch.setattr(write_paths, "LARGE_ROWS", 3)
     with store.begin(locks=True) as tx:
         tx.sql("INSERT INTO accounts VALUES (8, 1)")
         tx.sql("UPDATE accounts SET euro = euro + ?", (1,))
@@ -226,10 +229,12 @@ def test_a_large_write_changes_only_the_rows_that_it_found(store, monkeypatch):
     assert balances(store) == [2, 100]
 
 
-def test_a_large_write_and_a_truncation_are_validated_as_statements(store, monkeypatch):
+@pytest.mark.real_thresholds
+def test_without_forks_a_large_write_and_a_truncation_are_validated_as_statements(store, monkeypatch):
+    monkeypatch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
+    monkeypatch.setattr(write_paths, "LARGE_ROWS", 3)
     monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
     monkeypatch.setattr(locks, "LOCKS_MAX", 5)
-    monkeypatch.setattr(locks, "HASHES_MAX", 3)
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")
         tx.sql("UPDATE accounts SET euro = euro + 1")

@@ -266,13 +266,15 @@ def test_many_keyed_statements_are_compacted_and_a_commit_is_limited_by_bytes(st
     assert 1 in held(store)
 
 
-def test_an_oversized_transaction_writes_nothing():
+def test_a_transaction_can_exceed_the_size_of_a_request():
     with crescando.open(spec=ClusterSpec(client=ClientLimits(request_bytes=1 << 20))) as store:
         store.sql("CREATE TABLE big (id INT PRIMARY KEY, s TEXT)")
         rows = [(key, str(key) * 100_000) for key in range(20)]
-        with pytest.raises(errors.TransactionTooLargeError, match="MiB"):
-            store.sql_many("INSERT INTO big VALUES (?, ?)", rows)
+        with pytest.raises(errors.RowsRejectedError):
+            store.sql_many("INSERT INTO big VALUES (?, ?)", [*rows, rows[0]])
         assert store.table("big").count() == 0
+        store.sql_many("INSERT INTO big VALUES (?, ?)", rows)
+        assert sorted(store.sql("SELECT * FROM big").rows()) == rows
 
 
 def test_a_stale_catalog_is_no_conflict(store):

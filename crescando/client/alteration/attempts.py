@@ -7,8 +7,6 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
 from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.alteration.turns import QUIET_S, LockTurns
@@ -22,6 +20,7 @@ from crescando.client.execution.locks import (
     holding,
     interruptibly,
     pauses,
+    report_wait,
     result_steps,
     try_lock_steps,
 )
@@ -117,6 +116,7 @@ class SchemaChange:
         current_waits().check()
         for name, each in self.backend.catalog().items():
             if each.locked_by and refusal.startswith(f"{LOCKED}: {name!r}"):
+                report_wait(self.backend, [each])
                 if each.blocks_writes:
                     await_unlocked(each)
                 elif (for_table := current_waits().for_table) is not None:
@@ -221,11 +221,7 @@ class SchemaChange:
 
     def pin(self, names: Iterable[str]) -> Pinned:
         """Pin locked tables, in order to read them in pages."""
-        pinned = pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
-        if self.dispatcher.draft is not None:  # The store does not know the transaction's definitions.
-            private = {each.id: each for each in self.backend.catalog().values()}
-            pinned.ticket = replace(pinned.ticket, tables=tuple(private[x.id] for x in pinned.ticket.tables))
-        return pinned
+        return pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
 
     def pages(
         self, pinned: Pinned, table: str, outputs: Sequence[Expr], where: Expr | str | None = None

@@ -16,7 +16,7 @@ from crescando.client.alteration.validation import DUPLICATED, verify_not_null
 from crescando.client.bulk.load import Load
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.staged_part import StagedPart
-from crescando.client.bulk.tickets import LoadTicket, make_begin
+from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.locks import result_steps
@@ -111,16 +111,22 @@ def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -
 
 
 def begin_insertion(
-    dispatcher: Dispatcher, table: TableSchema, columns: Sequence[str] | None, timeout_s: float
+    dispatcher: Dispatcher,
+    table: TableSchema,
+    columns: Sequence[str] | None,
+    timeout_s: float,
+    *,
+    write: LoadWriteName = "insert",
+    rule: LoadRuleName = "fail",
 ) -> tuple[Load, StagedPart]:
-    """Begin a load with one part, which fails on a duplicate key."""
+    """Begin a load with one part, which by default fails on a duplicate key."""
     job = NAMELESS + dispatcher.nonce().hex()
     begin, names = make_begin(
-        table, job=job, epoch=None, write="insert", rule="fail", columns=columns, lease_s=LEASE_S
+        table, job=job, epoch=None, write=write, rule=rule, columns=columns, lease_s=LEASE_S
     )
     load, _ = wait(result_steps(dispatcher.backend.begin_load(begin)), timeout_s, what="the start of a load")
     ticket = LoadTicket(
-        load, table.name, table.id, table.version, job, begin.epoch, "insert", "fail", names, LEASE_S
+        load, table.name, table.id, table.version, job, begin.epoch, write, rule, names, LEASE_S
     )
     return Load(dispatcher, ticket, table), StagedPart(dispatcher, ticket, table, 0, 0)
 

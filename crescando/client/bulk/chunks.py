@@ -75,7 +75,7 @@ class ChunkBuffer:
         self.rejected_keys: dict[Scalar, str] = {}
         """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
-        self._n_rows = self._n_bytes = 0
+        self._n_rows = self.n_bytes = 0
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
         """Receives the columns of all rows as they are buffered."""
 
@@ -98,19 +98,19 @@ class ChunkBuffer:
             columns = padded(self.schema, named, self._stored)
         self._buffered.append((*columns, *notes))
         self._n_rows += len(columns[0])
-        self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
+        self.n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
         # The range of the reference tables is a single position.
         n_ranges = sum(high - low > 1 for low, high in pairwise((0, *sorted(boundaries), RING_MAX)))
         n_rows_max = min(BUFFER_ROWS, ROWS_MAX * n_ranges)
         # A further batch of this size must fit too. A chunk of its excess would be small, and would need
         # dictionaries of its own.
-        if self._n_rows + len(columns[0]) <= n_rows_max and self._n_bytes < BUFFER_BYTES:
+        if self._n_rows + len(columns[0]) <= n_rows_max and self.n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
 
     def flush(self, boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Empty the buffer and yield its rows as chunks. Nothing happens until the first is requested."""
-        buffered, n_rows, n_bytes = self._buffered, self._n_rows, self._n_bytes
+        buffered, n_rows, n_bytes = self._buffered, self._n_rows, self.n_bytes
         self.clear()
         if not n_rows:
             return
@@ -140,7 +140,7 @@ class ChunkBuffer:
 
     def clear(self) -> None:
         """Discard the buffered rows."""
-        self._buffered, self._n_rows, self._n_bytes = [], 0, 0
+        self._buffered, self._n_rows, self.n_bytes = [], 0, 0
 
     def _chunks_of(
         self,

@@ -49,7 +49,7 @@ from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
-from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
+from crescando.client.execution.locks import Locked, lock_steps, pauses, report_wait, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
@@ -639,6 +639,9 @@ class Load:
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
             if not locked_version and _needs_lock(error) and not self._plan.needs_lock:
+                backend = self._dispatcher.backend
+                yield backend.refresh_catalog()
+                report_wait(backend, [backend.catalog().get(self.ticket.table)])
                 yield next(waits)  # Another statement has locked the table.
                 continue
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.

@@ -251,6 +251,9 @@ def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline:
         schemas = _tables_of(holdings)
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
+        if dispatcher.draft is not None:  # The store does not know the transaction's definitions.
+            private = {each.id: each for each in dispatcher.backend.catalog().values()}
+            schemas = tuple(private.get(each.id, each) for each in schemas)
         ticket = PinTicket(pin_id, _merge_holdings(holdings)[0], schemas, tuple(sorted(contacted)), lease_s)
         # A merge takes time for each table, so those with the same holders share one.
         holders = {each.id: tuple(_holdings_for(holdings, each.id)) for each in schemas}

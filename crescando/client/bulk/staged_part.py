@@ -11,6 +11,7 @@ from typing import Self
 import numpy as np
 
 from crescando._arguments import former_arguments
+from crescando.catalog.hidden import intended_name
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.ended_loads import translate_gone
@@ -20,6 +21,7 @@ from crescando.client.bulk.repeats import (
     digest_rows,
     total,
 )
+from crescando.client.bulk.room import allowance
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt, plan_of
 from crescando.client.data.intake import TypedRows, convert_rows
@@ -38,6 +40,7 @@ from crescando.errors import (
     MemoryFullError,
     StatementError,
 )
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import (
     Request,
     SchemaChanged,
@@ -49,6 +52,9 @@ from crescando.schema import DataType, TableSchema
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 """Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
+
+UNCHECKED_BYTES = 1 << 20
+"""What a transaction can stage before it asks storage for its room."""
 
 KEEP_ALIVE_S = 1.0
 """Interval at which a wait for a chunk checks whether the lease is due."""
@@ -88,6 +94,7 @@ class StagedPart:
         self._is_refused = False
         """Whether the last call reported a chunk that was refused for lack of memory."""
         self._in_flight_bytes = 0
+        self._allowance: float = UNCHECKED_BYTES
         self._digests: list[bytes] = []
         self._n_rows = 0
         self._row_digest = NO_ROWS
@@ -141,7 +148,20 @@ class StagedPart:
         self._resend_refused()
         self._send_all(timeout_s)
 
+    def _require_room(self, n_bytes: int, timeout_s: float | None) -> None:
+        self._allowance -= n_bytes
+        if self._allowance >= 0:
+            return
+        while self._in_flight:
+            self._await_oldest(timeout_s)
+        table, seconds = self._plan.table, checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        name = intended_name(table) or table.name
+        steps = allowance(self._dispatcher.backend, name, self._buffer.n_bytes + n_bytes)
+        self._allowance = wait(steps, seconds, what=f"the room for {self!r}")
+
     def _add(self, typed: TypedRows, timeout_s: float | None) -> None:
+        if self._dispatcher.draft is not None:
+            self._require_room(bytes_of_all(typed.columns), timeout_s)
         borders, digest = self._dispatcher.backend.borders(), self._row_digest
         if self.ticket.fingerprint is not None:
             digest = total((digest, digest_rows(self._plan.table, typed)))

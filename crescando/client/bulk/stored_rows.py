@@ -127,8 +127,8 @@ def read_stored(
 
 
 def _is_long(dispatcher: Dispatcher, table: TableSchema) -> bool:
-    """Return whether a table is worth a pin, which would not have the definition in a transaction's draft."""
-    return table.id in dispatcher.backend.long_tables and dispatcher.draft is None
+    """Return whether a table is worth a pin. Storage reports a new fork only later."""
+    return not dispatcher.backend.long_tables.keys().isdisjoint((table.id, table.shared_id))
 
 
 def _read_whole(

@@ -18,7 +18,7 @@ from crescando.engine.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import ColumnDef, Fence, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
 
 
@@ -227,6 +227,7 @@ class Backend(Protocol):
         *,
         reserves_ids: bool = False,
         deferred: Sequence[TableSchema] = (),
+        fences: Sequence[tuple[int, Fence | None]] = (),
     ) -> Future[Any]:
         """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
         ...

@@ -364,5 +364,5 @@ def restart(
     if column.identity.minimum is not None or column.identity.maximum is not None:
         check_within("RESTART", first, column.identity, column.type)
     state = (first, False) if low <= first <= high else (last, True)
-    yield (done := backend.set_last_value(schema.id, column.id, *state))
+    yield (done := backend.set_last_value(schema.shared_id, column.id, *state))
     done.result()

@@ -128,6 +128,9 @@ class PrivateTables(Protocol):
     def lock(self, tables: Iterable[TableSchema]) -> dict[str, TableSchema]:
         """Lock these versions until the transaction ends, or raise a refusal that `is_contention`."""
 
+    def unlock(self) -> None:
+        """Release what `lock` has taken only for one statement."""
+
     def require_stored(self, name: str) -> None:
         """If a locked table has buffered writes, store them and raise a refusal that `is_contention`."""
 
@@ -571,6 +574,7 @@ class _Unordered(Dispatcher):
         self._session, self.statements, self.lock = session, session.statements, session.lock
         self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
         self.party, self.sessions, self.reuse = session.party, session.sessions, session.reuse
+        self.execution = session.execution
 
     @property
     def root(self) -> Dispatcher:
@@ -774,6 +778,7 @@ class SentOperation(Pending, gc=False, eq=False):
             request, finish = source.rebind(inputs, catalog)
             schemas = [catalog[schema.name] for schema in source.schemas]
             pending = SentOperation(_Rebound(source, schemas, count + 1), inputs, self._dispatcher)
+            pending.is_blocking = self.is_blocking
             self._dispatcher.resend(request, pending)
             retry.set_result((pending, finish))
         except (StatementError, PluginError) as error:

@@ -20,6 +20,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from crescando._threads import Future
+from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.promise import Promise, Waitable, resolve
 from crescando.client.futures.waiting import Steps, block, checked_timeout, wait
@@ -33,6 +34,7 @@ from crescando.errors import (
     UnknownTableError,
     is_contention,
 )
+from crescando.protocol.branches import Waiting
 from crescando.schema import Fence, TableSchema
 from crescando.types import ProcessId
 
@@ -154,6 +156,14 @@ def require_unlocked(schemas: Iterable[TableSchema]) -> None:
             raise RefusedError(f"{LOCKED}: {each.name!r}, by {each.locked_by}")
 
 
+def report_wait(backend: Backend, tables: Iterable[TableSchema | None]) -> None:
+    """Report a wait for the transactions that have fenced some tables, which ends them if they are idle."""
+    if ids := tuple({x.id for x in tables if x is not None and x.fence is not None and x.fence.is_lasting}):
+        with suppress(ClosedError):
+            for process in backend.responding_storages():
+                backend.ask(process, partial(Waiting, tables=ids))
+
+
 def pauses(dispatcher: Dispatcher) -> Iterator[Future[None]]:
     """Yield futures that complete after growing pauses."""
     pause_s = PAUSE_S_MIN
@@ -214,6 +224,7 @@ def lock_steps(
         except RefusedError as error:
             if not is_contention(error):
                 raise
+        report_wait(dispatcher.backend, [catalog[each.name] for each in schemas])
         yield next(waits)
 
 
@@ -242,6 +253,7 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
 def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Steps[None]:
     """Release a lock, unless it has ended already or belongs to a transaction. This raises no error."""
     if dispatcher.draft is not None:
+        dispatcher.draft.unlock()
         return
     versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog().values()}
     is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())

@@ -20,7 +20,7 @@ from crescando.engine.statement.shape import Kind, MergeShape, encode_parameters
 from crescando.errors import MEMORY_FULL, ClosedError, MemoryFullError, QueryMemoryError
 from crescando.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare
 from crescando.protocol.requests import BatchStep, Request
-from crescando.types import ProcessId
+from crescando.types import FULL_RING, ProcessId
 
 REPLY_S = 5.0
 """How long to wait for a reply; well below the lease of the other processes."""
@@ -70,6 +70,14 @@ class SizeEstimate:
     def is_large_everywhere(self) -> bool:
         """Whether some process has answered, and all that have would prepare the write."""
         return {each.state for each in self._round.replies.values()} == {"unprepared"}
+
+
+def can_fork(backend: Backend, tables: Sequence[int]) -> Steps[bool]:
+    """Return whether every storage process stores some tables, and has an engine with forks and merges."""
+    asked = SizeEstimate(backend, Request(MergeShape(Kind.UPDATE, tables[0], 0), (), (FULL_RING,)))
+    yield (are_stored := backend.are_on_all_processes(tables))
+    yield asked.done
+    return are_stored.result() and asked.is_large_everywhere
 
 
 class Preparation:

@@ -79,7 +79,8 @@ def set_value(
                 f'setval: value {value} is out of bounds for sequence "{sequence.local_name}" ({low}..{high})'
             )
             raise StatementError(message, sqlstate="22003")
-        yield (done := backend.set_last_value(*sequence.key, value, is_called, sequence.host.version))
+        version = sequence.host.version if sequence.host.origin < 0 else 0
+        yield (done := backend.set_last_value(*sequence.key, value, is_called, version))
         tried = sequence
         if isinstance(done.exception(), RefusedError):  # DDL may have come first.
             sequence = yield from current_sequence(backend, name, session, waits=True)

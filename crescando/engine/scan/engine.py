@@ -101,12 +101,13 @@ from crescando.engine.statement.shape import (
     Operation,
     Row,
     Shape,
+    reads_other_table,
 )
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersions
-from crescando.engine.validate import StaleShape, validate_parameters
+from crescando.engine.validate import StaleShape, validate_fork, validate_parameters
 from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
@@ -474,6 +475,7 @@ class ScanEngine(OldEngineMethods):
         self._joins.forget()
         if (dropped := self._tables.pop(table, None)) is not None:
             dropped.upkeep.cancel()
+            dropped.leave_relatives()
         self._shapes.evict_table(table)
         self._samples.pop(table, None)
 
@@ -700,7 +702,7 @@ class ScanEngine(OldEngineMethods):
         """Execute operations that do not run as programs."""
         results: list[Results] = []
         are_single = {*map(type, operations)} == {Operation}
-        are_single = are_single and MergeShape not in map(type, map(_SHAPE, operations))
+        are_single = are_single and {MergeShape, CopyShape}.isdisjoint(map(type, map(_SHAPE, operations)))
         if self._versions.current or self._versions.stamps:
             self._versions.before_executing(operations)
         if self._programs.states.current or self._programs.states.retired:
@@ -843,7 +845,7 @@ class ScanEngine(OldEngineMethods):
         return max(width, 32) * share * table.n_stored
 
     def _slices(self, operations: Sequence[Entry]) -> Iterator[tuple[list[DataEntry], _LoadOutcomes]]:
-        """Split a batch into slices that can share a cycle, and execute its load steps and merges.
+        """Split a batch into slices that can share a cycle, and execute its load steps, merges and forks.
 
         Each slice comes with the outcomes of those before it. `Begin` and `Stage` do not end a slice, since
         no visible row depends on them. The caller must execute each slice before taking the next.
@@ -851,11 +853,11 @@ class ScanEngine(OldEngineMethods):
         plain: list[DataEntry] = []
         load_outcomes: _LoadOutcomes = []
         for entry in operations:
-            if isinstance(entry, Operation) and isinstance(entry.shape, MergeShape) and entry.step >= 0:
+            if isinstance(entry, Operation) and entry.step >= 0 and reads_other_table(entry.shape):
                 if plain:
                     yield plain, load_outcomes
                     plain, load_outcomes = [], []
-                load_outcomes.append((entry, self._merge(entry, entry.shape)))
+                load_outcomes.append((entry, self._write_from_table(entry)))
                 continue
             if not isinstance(entry, LoadStep):
                 plain += entry.split() if isinstance(entry, Interleaved) else (entry,)
@@ -871,22 +873,44 @@ class ScanEngine(OldEngineMethods):
         if plain or load_outcomes:
             yield plain, load_outcomes
 
-    def _merge(self, merge: Operation, shape: MergeShape) -> Written | Failed:
-        """Execute a merge, from its branch if it has one."""
-        try:
-            branch = self.use_branches().merge_branch(shape)
-        except StatementError as error:
-            return Failed(merge.number, merge.position, merge.scope, "invalid", (), str(error))
+    def _write_from_table(self, write: Operation) -> Written | Failed:
+        shape = write.shape
+        assert isinstance(shape, MergeShape | CopyShape)
         self._before_change(shape.table)
         self._samples.pop(shape.table, None)
         self._survey.forget(shape.table)
+        try:
+            counts = self._merge(write, shape) if isinstance(shape, MergeShape) else self._fork(write, shape)
+        except StatementError as error:
+            return Failed(write.number, write.position, write.scope, "invalid", (), str(error))
+        by_range = zip(self._ranges, counts, strict=True)
+        return Written.of(write.number, write.position, [Count(x, n, 0) for x, n in by_range], write.step)
+
+    def _fork(self, write: Operation, shape: CopyShape) -> list[int]:
+        """Replace the rows of a table by those of another. No key range reports affected rows."""
+        from crescando.engine.scan.branches.fork_changes import fork_changes
+        from crescando.engine.scan.branches.forks import replace_rows
+
+        if not {shape.table, shape.source} <= self._tables.keys():
+            raise StatementError("a fork needs two tables")
+        table, source = self._tables[shape.table], self._tables[shape.source]
+        validate_fork(shape, table.schema, source.schema)
+        if shape.table in self._captured:
+            self._changes += fork_changes(table, source, write.position, write.step)
+        self.use_branches().close_table(shape.table)
+        self._joins.forget()
+        replace_rows(table, source, self._main_table(shape.table))
+        return [0] * len(self._ranges)
+
+    def _merge(self, merge: Operation, shape: MergeShape) -> list[int]:
+        """Execute a merge, from its branch if it has one; return the written rows of each key range."""
+        branch = self.use_branches().merge_branch(shape)
         recorder = ChangeRecorder(branch.table) if shape.table in self._captured else None
         self._counters["branch_commits"] += branch.is_prepared
-        counts = branch.apply(merge.position, merge.step, recorder).tolist()
+        counts: list[int] = branch.apply(merge.position, merge.step, recorder).tolist()
         self._counters["dirty_rows"] += sum(counts)
         self._changes += recorder.captured() if recorder is not None else ()
-        by_range = zip(self._ranges, counts, strict=True)
-        return Written.of(merge.number, merge.position, [Count(x, n, 0) for x, n in by_range], merge.step)
+        return counts
 
     def _execute_slice(
         self, operations: Sequence[DataEntry], load_outcomes: _LoadOutcomes, cancelled: Cancelled | None
@@ -1038,7 +1062,7 @@ class ScanEngine(OldEngineMethods):
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
             "loads": self._loads.n_open,
-            "bytes": sum(x.n_bytes for x in tables)
+            "bytes": sum(x.n_bytes - (x.borrowed_bytes if x.relatives else 0) for x in tables)
             + self._retained_bytes(snapshots)
             + (self.branches.n_bytes if self.branches else 0)
             + self._joins.kept_bytes

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from enum import Enum, IntEnum
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeGuard
 
 import msgspec
 import numpy as np
@@ -322,6 +322,8 @@ class CopyShape(Shape, frozen=True, array_like=True):
 
     Each assignment computes a column from a row of the source. It names that column by its index, since the
     statement is prepared before the table has ids. A row is rejected if a `required` one would be NULL.
+
+    Without assignments, it is a step of a commit, and replaces any rows that the table has.
     """
 
     required: tuple[int, ...] = ()
@@ -369,6 +371,16 @@ class MergeShape(Shape, frozen=True, array_like=True):
     def may_grow(self) -> bool:
         """See `Shape.may_grow`."""
         return self.inserts or any(each.term.type.is_textual for each in self.assignments)
+
+
+def is_fork(shape: Shape) -> TypeGuard[CopyShape]:
+    """Return whether a write replaces the rows of its table by those of another."""
+    return type(shape) is CopyShape and not shape.assignments
+
+
+def reads_other_table(shape: Shape) -> bool:
+    """Return whether a write is a merge or a fork, which cannot share a cycle with others."""
+    return type(shape) is MergeShape or is_fork(shape)
 
 
 def with_options(shape: Shape, **options: Any) -> Shape:

@@ -131,6 +131,7 @@ class Segment(SegmentData):
         "descriptor",
         "drain_rank",
         "is_guarded",
+        "numbering",
         "range_index",
         "string_columns",
         "versions",
@@ -178,6 +179,8 @@ class Segment(SegmentData):
         """Keeps a part of a split segment from writing to the arrays that it shares with the others."""
         self._sharing: Sharing | None = None
         """Set while it may share arrays with a segment of another table."""
+        self.numbering = object()
+        """Shared with its forks for as long as their common rows have the same numbers."""
         self.drain_rank: int | None = None
         """Set if `SegmentSet.drain` will move its rows elsewhere; lower ranks go first."""
 
@@ -240,13 +243,30 @@ class Segment(SegmentData):
         fork.valid = {column: x.valid[key] for column, (x, key) in origins.items() if key in x.valid}
         fork._types, fork.string_columns = dict(types), {key for key, x in types.items() if x.is_textual}
         fork._positions, fork.alive, fork.drain_rank = self._positions, self.alive, self.drain_rank
-        fork.n_rows, fork.n_dead = self.n_rows, self.n_dead
+        fork.n_rows, fork.n_dead, fork.numbering = self.n_rows, self.n_dead, self.numbering
         if self._origin is not None:
             fork._origin = fork.snapshot()
         if self._locator is not None and all(origins[key][0] is self for key in self._locator.key_ids):
             fork.locator(tuple(self._locator.key_ids)).adopt(self._locator)
         self._share_with(fork)
         return fork
+
+    def shares_column(self, other: Segment, column_id: int) -> bool:
+        """Return whether neither of two segments has written a column since one was forked from the other."""
+        has_same_nulls = self.valid.get(column_id) is other.valid.get(column_id)
+        return has_same_nulls and self.data[column_id] is other.data[column_id]
+
+    def succeed(self, earlier: Segment) -> None:
+        """Take the place of a segment with the same `numbering`, so that a checkpoint reuses its columns."""
+        if earlier._zones is not None and earlier.n_rows == self.n_rows:
+            changed = [key for key in self.data if not self.shares_column(earlier, key)]
+            changed += [zones.DELETIONS] if self.alive is not earlier.alive else []
+            self._zones = Zones(earlier._zones.row_order)
+            self.versions = earlier.versions | {key: earlier.versions.get(key, 0) + 1 for key in changed}
+
+    def shared_bytes(self) -> dict[int, int]:
+        """Return the size of each array that another table may use too, by its id."""
+        return {} if self._sharing is None else {id(x): n_bytes for x, n_bytes in self._arrays(self.n_rows)}
 
     def _share_with(self, other: Segment) -> None:
         self._histories = {}  # They would recycle an array that the other still uses.
@@ -777,6 +797,7 @@ class Segment(SegmentData):
             )
         self._locator, self._sizes, self._zones, self.versions = None, [], None, {}
         self._origin = self.drain_rank = None
+        self.numbering = object()
 
     def _compact_array(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)

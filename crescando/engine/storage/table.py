@@ -6,6 +6,7 @@ Invariants:
   recoding them.
 - A *shadow* table receives further key ranges during a migration and shares the dictionaries of its *main*
   table. While it exists, codes must not change, so unused strings are not garbage-collected.
+- The same holds for a table and its forks, which are *relatives*.
 """
 
 from __future__ import annotations
@@ -155,6 +156,7 @@ class ScanTable(SegmentSet):
         self.upkeep = DictionaryUpkeep(self)
         self.untidy: set[int] = set()
         """The ids of the tables that wait for `advance_upkeep`. An engine's tables share one set."""
+        self.relatives: tuple[ScanTable, ...] = ()
         self._is_shadow = main is not None
         self._shadows: WeakSet[ScanTable] = WeakSet()
         if main is not None:
@@ -254,6 +256,31 @@ class ScanTable(SegmentSet):
             self.schedule_gc()
         else:
             self.cleanup_sizes = {column: 2 * len(each) for column, each in self.dictionaries.items()}
+
+    def join_relatives(self, other: ScanTable) -> None:
+        """Record that it shares arrays and dictionaries with a table and with the relatives of that."""
+        family = dict.fromkeys((self, other, *self.relatives, *other.relatives))
+        for each in family:
+            each.upkeep.cancel()
+            each.relatives = tuple(x for x in family if x is not each)
+
+    def leave_relatives(self) -> None:
+        """Before the table is dropped, have its relatives look for the strings that only it has used."""
+        for each in self.relatives:
+            each.relatives = tuple(x for x in each.relatives if x is not self)
+            each.n_changed = max(each.n_changed, self.n_changed, self.n_rows - each.n_rows)
+            each.request_upkeep()
+        self.relatives = ()
+
+    @property
+    def borrowed_bytes(self) -> int:
+        """The part of `n_bytes` that an older relative counts too."""
+        older = [each for each in self.relatives if each.schema.id < self.schema.id]
+        counted = {array_id for each in older for array_id in each.array_ids()}
+        sizes = {id(each): each.n_bytes for each in list(self.dictionaries.values()) if not self._is_shadow}
+        for segment in self.all_segments() if older else ():
+            sizes |= segment.shared_bytes()
+        return sum(n_bytes for array_id, n_bytes in sizes.items() if array_id in counted)
 
     def adopt(self, other: ScanTable) -> None:
         """Take over the key ranges and rows of a shadow table that has caught up."""
@@ -412,11 +439,11 @@ class ScanTable(SegmentSet):
 
     @property
     def shares_dictionaries(self) -> bool:
-        """Whether this table is a shadow, or has one or a branch, so that codes must not change."""
+        """Whether it is a shadow, or has one, a relative or a branch, so that codes must not change."""
         return self._has_fixed_codes(0)
 
     def _has_fixed_codes(self, n_unstarted: int) -> bool:
-        return self._is_shadow or bool(self._shadows) or self.n_branches > n_unstarted
+        return self._is_shadow or bool(self._shadows or self.relatives) or self.n_branches > n_unstarted
 
 
 class _FrozenTable(ScanTable):
@@ -428,6 +455,7 @@ class _FrozenTable(ScanTable):
         self.types, self.dictionaries = type(live.types)(live.types), dict(live.dictionaries)
         self.segments, self.staged = [[] for _ in live.ranges], {}
         self.cleanup_sizes, self._is_shadow, self._compaction = {}, False, None
+        self.relatives = ()
 
     def compact(self) -> None:
         """Do nothing."""

@@ -92,7 +92,7 @@ class Reading:
         parts = self._parts
         if not (parts.has_joins or (self._schedule and self._schedule.filters)):
             return transaction, False
-        tables = [schema.name for each in parts.fragments.values() for schema in each.schemas]
+        tables = [schema for each in parts.fragments.values() for schema in each.schemas]
         basis = wait(transaction.begin_join(tables), self._run.left_s, what=_WHAT)
         snapshot, is_validated = basis or (None, True)
         if snapshot is not None:

@@ -54,7 +54,7 @@ def _needs_copies(
         return False
     tables = truncated(transaction.catalog(), names, cascade)
     has_counters = any(column.identity for table in tables for column in table.columns)
-    return (restart_identity and has_counters) or all(draft.catalog.is_new(each.id) for each in tables)
+    return (restart_identity and has_counters) or all(draft.catalog.is_new(each.shared_id) for each in tables)
 
 
 def _delete_rows(

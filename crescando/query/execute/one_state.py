@@ -9,19 +9,20 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.futures.waiting import wait
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
+from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 
 _WHAT = "the statement"
 
 
-def stored_tables(query: plan.Query) -> list[str]:
+def stored_tables(query: plan.Query) -> list[TableSchema]:
     """Return the table of each scan that reads storage."""
     stored = (each for each in walk.scans(query) if not (each.is_served or each.rows))
-    return [each.schema.name for each in stored if not is_system_table(each.schema)]
+    return [each.schema for each in stored if not is_system_table(each.schema)]
 
 
 @contextmanager
-def reading_one_state(run: StatementRun, tables: Collection[str]) -> Iterator[None]:
+def reading_one_state(run: StatementRun, tables: Collection[TableSchema]) -> Iterator[None]:
     """Make a run read a snapshot, unless its transaction has one, validates its reads, or has own rows."""
     from crescando.query.statement_snapshot import StatementSnapshot
     from crescando.transactions.dispatcher import TransactionDispatcher

@@ -101,7 +101,8 @@ class LockedRows:
         elif limit is None:
             with ExitStack() as stack:
                 trails = [
-                    stack.enter_context(transaction.trails.recording(x.schema.id)) for x in self._tables
+                    stack.enter_context(transaction.trails.recording(x.schema.shared_id))
+                    for x in self._tables
                 ]
                 answer, chosen = self._lock_all(run, values, trails)
         else:

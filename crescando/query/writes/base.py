@@ -52,10 +52,11 @@ from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
+from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import is_starved, retrying
-from crescando.transactions.versions import is_equivalent
+from crescando.transactions.versions import has_same_definition
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The inputs of `rebind`, the request, and what turns its returned rows into the result."""
@@ -147,7 +148,7 @@ class WritePlan(RequestPlan):
         if run.planned_for:
             current = {name: catalog.get(name) for name in run.planned_for}
             for old, new in zip(run.planned_for.values(), current.values(), strict=True):
-                if old != new and not (old and new and is_equivalent(old.unlocked(), new.unlocked())):
+                if old != new and not (old and new and has_same_definition(old, new)):
                     raise TableChangedError
             run.planned_for = current
         context = PlanContext(self._home, parsed_from(self._statement), catalog, self.is_exact)
@@ -247,7 +248,19 @@ class WritePlan(RequestPlan):
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
         return retrying(run.dispatcher, partial(self._attempt, run, self._execution(params)), run.left_s)
 
-    def in_own_transaction(
+    def run_small(
+        self, run: StatementRun, execute: Callable[[Self, int], WriteResult], n_rows_max: int
+    ) -> WriteResult:
+        """Call `execute` with the current plan and a limit, in the caller's transaction or in its own."""
+        if run.dispatcher.home is run.dispatcher:
+            return self._in_own_transaction(
+                run, lambda plan: execute(plan, n_rows_max), may_give_up=not write_paths.is_large(n_rows_max)
+            )
+        catalog = run.dispatcher.catalog()
+        is_current = catalog.get(self.schema.name) == self.schema
+        return execute(self if is_current else self.rebound(run, catalog), n_rows_max)
+
+    def _in_own_transaction(
         self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_give_up: bool
     ) -> WriteResult:
         """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict.

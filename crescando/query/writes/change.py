@@ -8,6 +8,7 @@ from typing import Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.futures.waiting import wait
 from crescando.engine import preparing
 from crescando.errors import (
     MemoryFullError,
@@ -26,8 +27,11 @@ from crescando.query.execute.plans import (
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
+from crescando.query.writes.merged import needs_own_snapshot, run_merged
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
+from crescando.transactions import write_paths
+from crescando.transactions.layout import layout_of
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 
 
@@ -56,7 +60,7 @@ class UpdateOrDelete(WritePlan):
     def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
         """See `WritePlan.run_with_results`. A list of very many constants is slower than a merge."""
         is_large = any(isinstance(x, Answer) and len(x) >= preparing.LARGE_ROWS for x in values.values())
-        if not (is_large and run.dispatcher.home is run.dispatcher):
+        if not is_large or needs_own_snapshot(run, self.schema):
             return super().run_with_results(run, params, values)
         with confirmed_errors():
             if (result := self.merged(run, params, has_alternative=True)) is not None:
@@ -67,7 +71,6 @@ class UpdateOrDelete(WritePlan):
     def merged(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult | None:
         """Run the write as a merge, or return None if it needs a request, which must then be `rebound`."""
         from crescando.query.writes.joined import JoinedWrite
-        from crescando.query.writes.merged import run_merged
 
         context, write = self.rebound_write(run, run.dispatcher.catalog())
         if not Subqueries(context, write).only_read:  # They would run a second time.
@@ -82,10 +85,18 @@ class UpdateOrDelete(WritePlan):
             RowsRejectedError,
             TypeMismatchError,
         ):
-            return run_merged(joined, run, params, has_alternative, is_serializable=False)
+            return run_merged(joined, run, params, has_alternative, is_joined=False)
         return None
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""
         below = super().explain(run, params) or access_paths(run, self.request(params))
-        return [f"{self._kind.value.capitalize()} {self.schema.name} (native, shared scan)", *below]
+        is_large = None if self.subqueries else self._is_large(run, self.request(params))
+        heading = f"{self._kind.value.capitalize()} {self.schema.name} (native, shared scan)"
+        return [heading, *below, write_paths.describe(run.dispatcher, is_large)]
+
+    def _is_large(self, run: StatementRun, write: Request) -> bool | None:
+        if wait(write_paths.is_estimated_large(run.dispatcher, write), run.left_s, what="the statement"):
+            return True
+        is_keyed = layout_of(self._home, self.schema).named_keys(write)[0] is not None
+        return None if run.dispatcher.is_transaction and not is_keyed else False

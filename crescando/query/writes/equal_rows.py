@@ -100,13 +100,9 @@ class RandomChange(UpdateOrDelete):
             return super().send(run, params)
         if found.n_repeated <= COPIED_MAX:
             values = ParamValues({**self.values(params), _REPEATED: (seed, tuple(found.repeated_hashes))})
-            if not is_alone:
-                return super().send(run, values)
             if found.n_rows <= COPIED_MAX or self._matches_few(run, write, seed):
                 with suppress(TransactionTooLargeError):
-                    return self.run_in_transaction(run, values)
-        if not is_alone:
-            return self._send_with_shared_values(run, params, found.n_repeated)
+                    return self.run_in_transaction(run, values) if is_alone else super().send(run, values)
         with confirmed_errors():
             if (result := self.merged(run, params, has_alternative=False)) is not None:
                 return result

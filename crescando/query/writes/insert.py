@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 import msgspec
@@ -35,6 +35,7 @@ from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
     DeadlineError,
+    LoadConflictError,
     MemoryFullError,
     NotSupportedError,
     ReadFailedError,
@@ -54,6 +55,7 @@ from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.memory.guard import ClientGuard
+from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.bind.write_binder import width_mismatch
 from crescando.query.execute.plans import ParamValues, PlanContext
@@ -65,12 +67,14 @@ from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_row import SingleRow, cell_value
+from crescando.query.writes.merged import large_change, needs_own_snapshot
 from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.table_lock import exclude_writers
 from crescando.query.writes.terms import RequestTerms
 from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
+from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
@@ -84,12 +88,6 @@ LEASE_S = 300.0
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""
-
-
-def _is_few(n_rows: int, _: int) -> bool:
-    from crescando.transactions.merging import merge
-
-    return n_rows <= merge.LARGE_ROWS
 
 
 class InsertPlan(WritePlan):
@@ -339,35 +337,25 @@ class InsertPlan(WritePlan):
             return self._send_by_size(run, values, QueryRows(stream))
 
     def _send_by_size(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
-        """Write the rows as one request or as a load, or refuse them."""
+        """Write the rows as one request, as a load or as a merge."""
 
         def fits(accepts: SizeTest) -> bool:
             return accepts(len(self._rows), 0) if query is None else query.fits(accepts)
 
-        is_plain = not self.returning and self._update is None and self._arbiters is None
-        is_small = fits(self._fits_request)
+        is_plain, is_small = self.is_plain, fits(self._fits_request)
         if is_plain and isinstance(transaction := run.dispatcher, TransactionDispatcher):
-            is_small = is_small or (self.is_exact and fits(transaction.can_buffer))
+            is_small = is_small or fits(transaction.has_room)
             wants_load = not is_small or (query is not None and self._prefers_load(transaction, query))
-            if wants_load and transaction.can_load(self.schema, may_copy=self.is_exact and not is_small):
-                exclude_writers(run, self.schema)
-                loader = transaction.loader(self.schema.name, run.check)
-                if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
-                    raise TableChangedError
-                return self._load(
-                    run, self._batches(run, values, query), LoadLocks(loader, run.check), private
-                )
-        if not is_plain and run.dispatcher.home is run.dispatcher and not fits(_is_few):
-            return self._send_merged(run, values, query, is_small=is_small)
+            if wants_load and transaction.can_load(self.schema):
+                return self._load_private(run, transaction, self._batches(run, values, query))
+            if not is_small:
+                return self._load_fork(run, transaction, self._batches(run, values, query))
+        if not is_plain:
+            are_few = fits(lambda n_rows, _: not write_paths.is_large(n_rows))
+            if not (is_small and (are_few or needs_own_snapshot(run, self.schema))):
+                return self._send_merged(run, values, query, is_small=is_small)
         if is_small:
             return self._send_request(run, values, query)
-        if run.dispatcher.home is not run.dispatcher:
-            raise TransactionTooLargeError(
-                f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
-                f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
-            )
-        if not is_plain:
-            return self._send_merged(run, values, query, is_small=False)
         with closing(LoadLocks(run.dispatcher, run.check)) as locks:
             locks.lock_table(self.schema.name)
             # A load is bound to one schema version and is not resent. A lock changes only the version.
@@ -375,6 +363,41 @@ class InsertPlan(WritePlan):
             if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
                 raise TableChangedError
             return self._load(run, self._batches(run, values, query), locks, self.schema)
+
+    def _load_private(
+        self, run: StatementRun, transaction: TransactionDispatcher, batches: Iterator[TypedRows]
+    ) -> WriteResult:
+        """Load rows into a table that the transaction has created, or else into a copy."""
+        exclude_writers(run, self.schema)
+        loader = transaction.loader(self.schema.name, run.check)
+        if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
+            raise TableChangedError
+        return self._load(run, batches, LoadLocks(loader, run.check), private)
+
+    @confirmed_errors()
+    def _load_fork(
+        self, run: StatementRun, transaction: TransactionDispatcher, batches: Iterator[TypedRows]
+    ) -> WriteResult:
+        """Load rows into the transaction's fork of the table, if the store has forks."""
+        from crescando.transactions.forks.statement import ForkedChange
+        from crescando.transactions.forks.writes import duplicate_key
+
+        require_writable(self.schema)
+        with suppress(UnmergeableError), large_change(run, self.schema) as change:
+            assert isinstance(change, ForkedChange)
+            matches_rows = self._kind is Kind.UPSERT or self.skips_duplicates
+            fork = change.begin_load(self.schema, matches_rows=matches_rows, may_give_up=False)
+            try:
+                with closing(change.load_locks()) as locks:
+                    return self._load(run, batches, locks, fork, change.mark_sent)
+            except LoadConflictError as error:
+                raise duplicate_key(self.schema, error) from None
+        if self.is_exact and transaction.can_load(self.schema, may_copy=True):
+            return self._load_private(run, transaction, batches)
+        raise TransactionTooLargeError(
+            f"with this engine or routing, a transaction can insert only {write_paths.BUSY_ROWS:,} rows or "
+            f"{self._bytes_max >> 22} MiB at a time; insert the rows in parts, or outside the transaction"
+        )
 
     def _send_request(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
         if query is not None:
@@ -414,6 +437,11 @@ class InsertPlan(WritePlan):
         return self.rebound(run, run.dispatcher.catalog())._send_request(run, values, query)
 
     @property
+    def is_plain(self) -> bool:
+        """Whether a load can write its rows."""
+        return not self.returning and self._update is None and self._arbiters is None
+
+    @property
     def column_names(self) -> list[str]:
         """The columns of its rows, including those that it fills with defaults."""
         return [column.name for column in self._columns]
@@ -450,7 +478,12 @@ class InsertPlan(WritePlan):
             yield rows
 
     def _load(
-        self, run: StatementRun, batches: Iterator[TypedRows], locks: LoadLocks, schema: TableSchema
+        self,
+        run: StatementRun,
+        batches: Iterator[TypedRows],
+        locks: LoadLocks,
+        schema: TableSchema,
+        before_commit: Callable[[], None] = lambda: None,
     ) -> WriteResult:
         dispatcher = locks.dispatcher
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
@@ -492,6 +525,7 @@ class InsertPlan(WritePlan):
                 raise run.expired() from None  # Nothing is published before the commit.
             locks.lock_rows()
             run.check()
+            before_commit()
             done = load.commit([receipt], run.left_s)
         return WriteResult(done.position, n_rows - done.kept, 0, None, (done.position,))
 
@@ -501,4 +535,5 @@ class InsertPlan(WritePlan):
         rows = "the rows of a query" if self._has_query else counted(len(self._rows), "row")
         order = ", returning them in that order" if self.order else ""
         heading = f"{what} {rows} into {self.schema.name} at one log position{order}"
-        return [heading, *super().explain(run, params)]
+        is_large = None if self._has_query or write_paths.is_large(len(self._rows)) else False
+        return [heading, *super().explain(run, params), write_paths.describe(run.dispatcher, is_large)]

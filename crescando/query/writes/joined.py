@@ -1,8 +1,8 @@
 """UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries or function plug-ins.
 
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
-again and takes the values from lists, with the operator ``lookup``. Both run in one transaction. Outside a
-transaction, a statement with many rows is a `lookup_join` or is `merged` instead.
+again and takes the values from lists, with the operator ``lookup``. Both run in one transaction. A
+statement with many rows is a `lookup_join` or is `merged` instead.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.listed_rows import ListedRows
 from crescando.query.writes.lookup_join import run_lookup_join
-from crescando.query.writes.merged import matches_many, merged_or, run_merged
+from crescando.query.writes.merged import matches_many, merged_or, needs_own_snapshot, run_merged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging import merge as merging
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.overlay import CHANGED_MAX
 
@@ -122,19 +122,23 @@ class JoinedWrite(WritePlan):
         return self._binding.request(values)
 
     def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the query and the write in the caller's transaction, or else in their own or as a merge."""
-        if run.dispatcher.home is not run.dispatcher:
-            return self._execute(run, params, CHANGED_MAX, has_own_transaction=False)
-        small = partial(self._run_in_transaction, run, params)
-        if self._clauses.has_nested:  # A merge takes no row locks.
+        """Run the query and the write in a transaction, or else on the large path."""
+        is_alone = run.dispatcher.home is run.dispatcher
+
+        def execute(plan: JoinedWrite, n_rows_max: int) -> WriteResult:
+            return plan._execute(run, params, n_rows_max, has_own_transaction=is_alone)
+
+        small = partial(self.run_small, run, execute)
+        if self._clauses.has_nested:  # A merge cannot lock the rows of other tables.
             return small(CHANGED_MAX)
-        if not matches_many(self, run, params):
+        keeps_snapshot = needs_own_snapshot(run, self.schema)
+        if keeps_snapshot or not matches_many(self, run, params):
             with suppress(TransactionTooLargeError):
-                return small(merging.LARGE_ROWS)
+                return small(CHANGED_MAX if keeps_snapshot else write_paths.LARGE_ROWS)
         with confirmed_errors():
             if (result := run_lookup_join(self, run, params)) is not None:
                 return result
-            return merged_or(partial(self._run_merged, run, params), partial(small, CHANGED_MAX))
+            return merged_or(partial(self._run_merged, run, params), small)
 
     def keyed(self, run: StatementRun, catalog: Catalog) -> JoinedWrite:
         """Return the write for a version of the catalog, with a query that can read the row key."""
@@ -143,9 +147,8 @@ class JoinedWrite(WritePlan):
         return JoinedWrite(context, keyed_change(change))
 
     def _run_merged(self, run: StatementRun, params: Any, has_alternative: bool) -> WriteResult:
-        is_serializable = not run.dispatcher.locking.is_default
         try:
-            return run_merged(self, run, params, has_alternative, is_serializable=is_serializable)
+            return run_merged(self, run, params, has_alternative)
         except ReadFailedError as error:
             current = self.rebound(run, run.dispatcher.catalog())
             if depends_on_rows(error) and current._failed_subqueries(run, params):
@@ -155,13 +158,6 @@ class JoinedWrite(WritePlan):
             if self._kind is Kind.DELETE:  # A transaction needs no room for staged rows.
                 raise UnmergeableError from None
             raise
-
-    def _run_in_transaction(self, run: StatementRun, params: Any, n_rows_max: int) -> WriteResult:
-        return self.in_own_transaction(
-            run,
-            lambda plan: plan._execute(run, params, n_rows_max, has_own_transaction=True),
-            may_give_up=n_rows_max < CHANGED_MAX,
-        )
 
     def _select(self, run: StatementRun, params: Params) -> Answer:
         """Run the query and, if the transaction takes locks, lock its rows."""
@@ -206,7 +202,7 @@ class JoinedWrite(WritePlan):
             self.rebind(params, dispatcher.catalog())
         if len(answer) > n_rows_max:
             raise TransactionTooLargeError(
-                "in a transaction, a write with a join, a correlated subquery or a function plug-in can "
+                "this write cannot be merged, and so can "
                 f"change at most {CHANGED_MAX:,} rows of table {self.schema.name!r}; change them in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
@@ -256,4 +252,5 @@ class JoinedWrite(WritePlan):
         return [
             f"{what}, in one transaction with its query",
             *indented(self._query.whole.explain(run, params)),
+            write_paths.describe(run.dispatcher, False if self._clauses.has_nested else None),
         ]

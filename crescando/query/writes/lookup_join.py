@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Rebindable
+from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
@@ -36,6 +38,7 @@ from crescando.query.writes.terms import RequestTerms
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.transactions.atomic.write import is_plain
 from crescando.transactions.commit import position_of
+from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import may_reject
 from crescando.transactions.layout import condition, layout_of
@@ -113,6 +116,8 @@ def run_lookup_join(write: QueriedWrite, run: StatementRun, params: Any) -> Writ
     """Run a write in this way, or return None if it needs a merge. It has then had no effect."""
     if (join := lookup_join(write)) is None:
         return None
+    if run.dispatcher.is_transaction:
+        return _in_transaction(write, join, run, params)
     with large_change(run, write.schema) as change:
         try:
             bound = _bound(write, join, run, params)
@@ -124,6 +129,26 @@ def run_lookup_join(write: QueriedWrite, run: StatementRun, params: Any) -> Writ
             return _commit(change, *bound)
         except (BusyTableError, ConflictError, RefusedError, SchemaChanged):
             return None  # The source has changed, or a table is locked.
+
+
+def _in_transaction(
+    write: QueriedWrite, join: LookupJoin, run: StatementRun, params: Any
+) -> WriteResult | None:
+    """The transaction validates the read of the source as its level requires, so it needs no guards."""
+    transaction = run.dispatcher
+    assert isinstance(transaction, TransactionDispatcher)
+    try:
+        with transaction.not_writing():
+            bound = _bound(write, join, run, params)
+    except (ReadFailedError, RowsRejectedError, StatementError):
+        return None
+    if bound is None:
+        return None
+    run.check()
+    flight = transaction.send_one(bound[0], cast("Rebindable", write), params)
+    handle = transaction.track(WriteHandle(transaction.home, write.schema, (), (flight,)))
+    result: WriteResult = run.track(handle).result(run.left_s)
+    return result
 
 
 def _bound(

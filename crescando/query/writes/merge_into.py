@@ -1,7 +1,7 @@
 """Plans MERGE.
 
 One query selects the changes (`merge_input`). They become one statement of a transaction
-(`merge_requests`) or, if they are many and there is no transaction, a merge (`merge_staging`).
+(`merge_requests`) or, if they are many, a merge (`merge_staging`).
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from crescando.query.writes.base import WritePlan
 from crescando.query.writes.merge_parts import MergeParts
 from crescando.query.writes.merge_requests import MergeRequests
 from crescando.query.writes.merge_staging import has_many_changes, run_staged
-from crescando.query.writes.merged import merged_or
+from crescando.query.writes.merged import merged_or, needs_own_snapshot
 from crescando.query.writes.terms import RequestTerms
-from crescando.transactions.merging import merge as merging
+from crescando.transactions import write_paths
 from crescando.transactions.merging.errors import confirmed_errors
 from crescando.transactions.overlay import CHANGED_MAX
 
@@ -42,13 +42,15 @@ class MergePlan(WritePlan):
         self._requests = MergeRequests(self._parts)
 
     def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the statement in the caller's transaction, or else in its own or as a merge."""
-        if run.dispatcher.home is not run.dispatcher:
-            return self._requests.execute(self, run, params, CHANGED_MAX)
-        small = partial(self._run_in_transaction, run, params)
-        if not has_many_changes(self._parts, run, self.values(params)):
+        """Run the statement in a transaction, or else as a merge."""
+
+        def execute(plan: MergePlan, n_rows_max: int) -> WriteResult:
+            return plan._requests.execute(plan, run, params, n_rows_max)
+
+        small, keeps_snapshot = partial(self.run_small, run, execute), needs_own_snapshot(run, self.schema)
+        if keeps_snapshot or not has_many_changes(self._parts, run, self.values(params)):
             with suppress(TransactionTooLargeError):
-                return small(merging.LARGE_ROWS)
+                return small(CHANGED_MAX if keeps_snapshot else write_paths.LARGE_ROWS)
 
         def current(catalog: Catalog) -> MergeParts:
             context, write = self.rebound_write(run, catalog)
@@ -57,13 +59,7 @@ class MergePlan(WritePlan):
 
         staged = partial(run_staged, self._parts, current, run, self.values(params))
         with confirmed_errors():
-            return merged_or(staged, partial(small, CHANGED_MAX))
-
-    def _run_in_transaction(self, run: StatementRun, params: Any, n_rows_max: int) -> WriteResult:
-        def execute(plan: MergePlan) -> WriteResult:
-            return plan._requests.execute(plan, run, params, n_rows_max)
-
-        return self.in_own_transaction(run, execute, may_give_up=n_rows_max < CHANGED_MAX)
+            return merged_or(staged, small)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since the query must run again too; the executor then plans the statement anew."""
@@ -76,4 +72,5 @@ class MergePlan(WritePlan):
         return [
             f"Merge into {self.schema.name} ({actions}), in one transaction with its query",
             *indented(self._requests.query.explain(run, params)),
+            write_paths.describe(run.dispatcher, None),
         ]

@@ -84,8 +84,8 @@ class MergeRequests:
             raise TableChangedError
         if len(answer) > n_rows_max:
             raise TransactionTooLargeError(
-                f"in a transaction, MERGE can change at most {CHANGED_MAX:,} rows "
-                f"of table {self._table.name!r}; merge the source in parts"
+                f"this MERGE must copy its rows to the client, and so can change at most {CHANGED_MAX:,} "
+                f"rows of table {self._table.name!r}; merge the source in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
         self._require_single_changes(transaction, answer)

@@ -14,22 +14,18 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag
 from crescando.engine.statement.shape import Kind
-from crescando.errors import ReadFailedError
-from crescando.expressions.expression import Literal
-from crescando.query.cut import plan_part
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import walk
-from crescando.query.logical.building import selecting, with_limit
+from crescando.query.logical.building import selecting
 from crescando.query.logical.row_keys import keyed_merge
-from crescando.query.logical.volatility import has_effect
 from crescando.query.writes.merge_input import ChangedRows, MergeInput
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
 from crescando.query.writes.merge_returning import MergeResult
-from crescando.query.writes.merged import large_change, query_pages
+from crescando.query.writes.merged import exceeds_small_path, large_change, query_pages
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.transactions.merging import merge as merging
+from crescando.transactions import write_paths
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
 
@@ -43,19 +39,13 @@ def _other_tables(parts: MergeParts) -> list[TableSchema]:
 
 def has_many_changes(parts: MergeParts, run: StatementRun, values: ParamValues) -> bool:
     """Return whether a statement on a long table has more rows than a transaction should hold."""
-    long_tables = run.dispatcher.backend.long_tables
-    if not any(each.id in long_tables for each in (parts.table, *_other_tables(parts))):
+    if not any(
+        write_paths.may_be_long(run.dispatcher, each) for each in (parts.table, *_other_tables(parts))
+    ):
         return False
     merge = parts.merge
     bare = replace(merge, clauses=[each._replace(assignments=()) for each in merge.clauses])
-    rows = MergeInput(bare, (), ()).query
-    if has_effect(rows):
-        return False
-    try:
-        answer = plan_part(parts.context, with_limit(rows, Literal(merging.LARGE_ROWS + 1))).run(run, values)
-    except ReadFailedError:
-        return False  # The statement reports the error itself.
-    return len(answer) > merging.LARGE_ROWS
+    return exceeds_small_path(parts.context, MergeInput(bare, (), ()).query, run, values)
 
 
 def run_staged(
@@ -66,15 +56,16 @@ def run_staged(
     has_alternative: bool,
 ) -> WriteResult:
     """Run the statement. `rebound` binds it to the versions of the tables that have been fenced."""
-    merge, is_serializable = parts.merge, not run.dispatcher.locking.is_default
+    merge = parts.merge
     effects = Effects(set(parts.assigned), merge.has(Kind.DELETE), merge.has(Kind.INSERT), set(parts.read))
-    sources = [each for each in _other_tables(parts) if is_serializable or each.id == parts.table.id]
-    statement = MergedStatement(parts.table, effects, sources, has_alternative)
 
     def stage(attempt: Merge) -> MergeResult:
         return _Staging(rebound(attempt.change.backend.catalog()), attempt, run, values).stage()
 
     with large_change(run, parts.table) as change:
+        change.before_reading(read := _other_tables(parts), may_give_up=has_alternative)
+        sources = [each for each in read if change.is_serializable or each.id == parts.table.id]
+        statement = MergedStatement(parts.table, effects, sources, has_alternative)
         position, result = run_merge(change, statement, stage)
     return result.at(position)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, Protocol
 
@@ -35,12 +35,14 @@ from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.transactions.atomic.fences import fenced_rows
-from crescando.transactions.merging import merge as merging
+from crescando.transactions import write_paths
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.fences import fenced_rows
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.requests import assigned_values
+from crescando.transactions.overlay import CHANGED_MAX
 from crescando.types import Position
 
 
@@ -68,21 +70,24 @@ class _RepeatedRowError(Exception):
     """The query has returned a row of the target twice."""
 
 
-def merged_or(merged: Callable[[bool], WriteResult], small: Callable[[], WriteResult]) -> WriteResult:
-    """Run a statement as a merge, which receives whether it has an alternative, or else in the small way."""
+def merged_or(merged: Callable[[bool], WriteResult], small: Callable[[int], WriteResult]) -> WriteResult:
+    """Run a statement as a merge, which receives whether it has an alternative, or else in the small way.
+
+    That receives its limit of rows.
+    """
     try:
         return merged(True)
     except BusyTableError:
         try:
-            return small()
+            return small(write_paths.BUSY_ROWS)
         except TransactionTooLargeError:
             pass
     except UnmergeableError:
-        return small()
+        return small(CHANGED_MAX)
     try:
         return merged(False)
     except UnmergeableError:
-        return small()
+        return small(CHANGED_MAX)
 
 
 @contextmanager
@@ -92,13 +97,41 @@ def large_change(run: StatementRun, table: TableSchema) -> Iterator[LargeChange]
     run.check()
     if run.table_locks is not None:
         run.table_locks.close()  # Two merges would each wait for the other's weaker lock.
-    run.wait(session.order.barrier())
-    change = LargeChange(session, table, run.left_s, partial(run.check, is_change=False))
-    run.dispatcher = session.unordered
+    with ExitStack() as stack:
+        check = partial(run.check, is_change=False)
+        if isinstance(session, TransactionDispatcher):
+            change: LargeChange = stack.enter_context(session.large_change(table, run.left_s, check))
+        else:
+            run.wait(session.order.barrier())
+            change = LargeChange(session, table, run.left_s, check)
+        run.dispatcher = change.dispatcher
+        try:
+            yield change
+        finally:
+            run.dispatcher = session
+
+
+def exceeds_small_path(context: PlanContext, rows: plan.Query, run: StatementRun, params: Any) -> bool:
+    """Return whether a query has too many rows. This only chooses a path, so no transaction records it."""
+    if has_effect(rows):
+        return False
+    dispatcher, run.dispatcher = run.dispatcher, run.dispatcher.home
     try:
-        yield change
+        answer = plan_part(context, with_limit(rows, Literal(write_paths.LARGE_ROWS + 1))).run(run, params)
+    except (ReadFailedError, StatementError):
+        return False  # The write reports the error itself, or does not need the row that fails.
     finally:
-        run.dispatcher = session
+        run.dispatcher = dispatcher
+    return write_paths.is_large(len(answer))
+
+
+def needs_own_snapshot(run: StatementRun, table: TableSchema) -> bool:
+    """Return whether a write must not advance its transaction's snapshot, as a merge would.
+
+    A transaction that writes only temporary tables has no conflicts, because it keeps its snapshot.
+    """
+    has_snapshot = isinstance(run.dispatcher, TransactionDispatcher) and run.dispatcher.snapshot is not None
+    return has_snapshot and table.namespace.is_temporary
 
 
 def query_pages(
@@ -216,36 +249,34 @@ def other_tables(write: QueriedWrite) -> list[TableSchema]:
 def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
     """Return whether a write to a long table has more rows than a transaction should hold."""
     change = write.change
-    if write.schema.id not in run.dispatcher.backend.long_tables:
+    if not write_paths.may_be_long(run.dispatcher, write.schema):
         return False
     rows = selecting(
         change.input, [plan.Reference(change.target.fields[0], change.location)], change.location
     )
-    if has_effect(rows):
-        return False
-    try:
-        answer = plan_part(write.context, with_limit(rows, Literal(merging.LARGE_ROWS + 1))).run(run, params)
-    except ReadFailedError:
-        return False  # The write itself may not need the row that fails.
-    return len(answer) > merging.LARGE_ROWS
+    return exceeds_small_path(write.context, rows, run, params)
 
 
 def run_merged(
-    write: QueriedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_serializable: bool
+    write: QueriedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_joined: bool = True
 ) -> WriteResult:
-    """Run a write as a merge. Unless it `is_serializable`, other tables may change after it has read them."""
-    sources = [x for x in other_tables(write) if is_serializable or x.id == write.schema.id]
-    statement = MergedStatement(write.schema, MergedChange(write, params).effects, sources, has_alternative)
+    """Run a write as a merge. Outside a transaction, it fences other tables only if it `is_joined`."""
+    fences_sources = is_joined or run.dispatcher.is_transaction
 
     def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
         merged = MergedChange(write.keyed(run, merge.change.backend.catalog()), params)
         n_rows = sum(n for n, _ in merged.stage(run, merge, is_distinct=is_distinct))
-        is_joined = write.change.source is not write.change.target
-        if is_joined and not is_distinct and merge.target.has_repeats:
+        has_partners = write.change.source is not write.change.target
+        if has_partners and not is_distinct and merge.target.has_repeats:
             raise _RepeatedRowError
         return n_rows, merged.returned
 
     with large_change(run, write.schema) as change:
+        change.before_reading(read := other_tables(write), may_give_up=has_alternative)
+        sources = [x for x in read if (fences_sources and change.is_serializable) or x.id == write.schema.id]
+        statement = MergedStatement(
+            write.schema, MergedChange(write, params).effects, sources, has_alternative
+        )
         try:
             position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=False))
         except _RepeatedRowError:  # Choosing one partner for each row needs the whole result in memory.

@@ -20,6 +20,7 @@ from crescando.client.integrity.key_changes import columns_of, positions_in
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.shape import Kind
 from crescando.errors import StatementError
+from crescando.query.execute.one_state import stored_tables
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -29,6 +30,7 @@ from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.merged import MergedChange, large_change
 from crescando.query.writes.merged_replace import ReplacingInsert
 from crescando.query.writes.proposed_rows import Proposed, ProposedInsert, is_superseded
+from crescando.query.writes.subqueries import subquery_keys
 from crescando.schema import TableSchema
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
@@ -67,6 +69,9 @@ def run_merged_insert(
         assert isinstance(write, Insert)
         replaces = write.conflict is not None and write.conflict.action == "REPLACE"
         change.require_support([insert.schema])
+        change.before_reading(
+            [x for query in subquery_keys(write) for x in stored_tables(query)], may_give_up=has_alternative
+        )
         # Under several keys, a row that a later one replaces is never written.
         drops_rows = (
             replaces and write.conflict is not None and write.conflict.keys != (insert.schema.declared_key,)

@@ -26,6 +26,7 @@ from crescando.query.logical.writes import Insert, Write
 from crescando.query.typer import Typing
 from crescando.query.writes.failures import Failure, depends_on_rows
 from crescando.query.writes.one_position import Plans, on_one_state
+from crescando.schema import TableSchema
 
 ROWS = "\0rows"
 """The parameter that holds the result of the query of an INSERT: a stream, and then its next rows."""
@@ -65,6 +66,11 @@ class Subqueries:
         self.only_read = not any(has_effect(x) or locking_queries(x) for x in self._queries.values())
 
     @cached_property
+    def tables(self) -> list[TableSchema]:
+        """The stored tables that they read."""
+        return [table for each in self._queries.values() for table in stored_tables(each)]
+
+    @cached_property
     def _shared(self) -> list[plan.Query]:
         """The WITH queries that must run first, so that several subqueries see one result."""
         if len(self._queries) < 2 or not has_duckdb():
@@ -82,8 +88,7 @@ class Subqueries:
             return {ROWS: self._plans[0].stream(run, params)}
         if not (self._shared and self.only_read):
             return self._results(run, params)
-        tables = {table for each in self._queries.values() for table in stored_tables(each)}
-        with reading_one_state(run, tables) if tables else nullcontext():
+        with reading_one_state(run, self.tables) if self.tables else nullcontext():
             return self._results(run, params)
 
     def _results(self, run: StatementRun, params: Params) -> Results:

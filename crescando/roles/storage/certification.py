@@ -21,8 +21,8 @@ from operator import gt
 from typing import Any
 
 from crescando.engine.base import Failed, Results
-from crescando.engine.statement.shape import Kind, MergeShape, Operation, Parameter, Shape
-from crescando.engine.validate import validate_merge
+from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operation, Parameter, Shape, is_fork
+from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, StatementError
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
@@ -283,10 +283,23 @@ def _merge_refusal(merge: Operation, table: TableSchema, config: StoreConfig) ->
     """Return why a merge is invalid. The engine would find that only after the commit's earlier steps."""
     assert isinstance(merge.shape, MergeShape)
     source = config.catalog.by_id(merge.shape.source)
-    if source is None or not source.is_hidden or table.locked_by != merge.sender:
+    if source is None or not source.is_hidden or not (table.is_hidden or table.locked_by == merge.sender):
         return f"a merge into table {table.name!r} needs its lock, and a table of staged rows"
     try:
         validate_merge(merge.shape, table, source)
+    except StatementError as error:
+        return str(error)
+    return ""
+
+
+def _fork_refusal(
+    shape: CopyShape, table: TableSchema, config: StoreConfig, certificate: CommitCertificate
+) -> str:
+    """Like `_merge_refusal`. A transaction replaces the rows of a visible table with its `Publish`."""
+    if not (table.is_hidden or (certificate.is_mirror and table.followed)):
+        return f"a fork cannot replace the rows of table {table.name!r} without its lock"
+    try:
+        validate_fork(shape, table, config.catalog.by_id(shape.source))
     except StatementError as error:
         return str(error)
     return ""
@@ -309,6 +322,10 @@ def _refusal(
         schema = config.catalog.by_id(step.shape.table)
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
+        if is_fork(step.shape):
+            if reason := _fork_refusal(step.shape, schema, config, certificate):
+                return Failed(first.number, first.position, (), "invalid", (), reason)
+            continue
         if certificate.is_mirror and schema.followed:
             # Other sessions lock a followed table only for DDL that does not depend on its rows.
             if schema.locked_by and schema.kind == "mirror":

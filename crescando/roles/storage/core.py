@@ -25,7 +25,7 @@ import msgspec
 from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, Usage, earliest
-from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare
+from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare, Waiting
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
 from crescando.protocol.messages import (
@@ -389,7 +389,7 @@ class Storage:
             case ReadPinned():
                 if not self._pin_reads.take(peer, message, now_s):
                     self._out.reset.append(peer)
-            case Estimate() | Prepare() | EndPreparation():
+            case Estimate() | Prepare() | EndPreparation() | Waiting():
                 self.preparations.on_message(peer, message, self.multicast.delivered, now_s)
             case Lease():
                 self._leased_reads.lease.on_lease(message)

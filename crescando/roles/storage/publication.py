@@ -14,8 +14,8 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import Kind, Operation, decode_parameters, decode_row
-from crescando.engine.validate import StaleShape, validate_parameters, validate_shape
+from crescando.engine.statement.shape import Kind, Operation, decode_parameters, decode_row, is_fork
+from crescando.engine.validate import StaleShape, validate_fork, validate_parameters, validate_shape
 from crescando.errors import StatementError
 from crescando.protocol.commits import decode_writes
 from crescando.roles.storage.scheduler.decoding import ShapeCache
@@ -54,7 +54,10 @@ def published_writes(
                 ):
                     return []
                 bound[encoded] = msgspec.structs.replace(known.shape, schema_version=schema.version), schema
-                validate_shape(*bound[encoded])
+                if is_fork(known.shape):
+                    validate_fork(known.shape, schema, catalog.by_id(known.shape.source))
+                else:
+                    validate_shape(*bound[encoded])
             shape, schema = bound[encoded]
             row = decode_row(values) if shape.columns else None
             parameters: Any = row or decode_parameters(shape, values)

@@ -6,7 +6,8 @@ Invariants:
 
 - Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
 - Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
-- The exception is a large write of a blocking call. Only other threads can follow it, and they do not wait.
+- The exception is a blocking call's write that is large, or waits for a large transaction. Only other threads
+  can follow it, and they do not wait.
 - Identity values are generated after the outcomes of all earlier writes that supply keys are known.
 - Callers only append to the queue, because an interrupt could stop them between sending an entry and removing
   it. The store's threads advance it, one at a time, and never wait.
@@ -214,6 +215,8 @@ class SessionOrder:
         """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
         if (running := self._running) is not None:
             running.wake()
+        for each_apart in self._apart.copy():
+            each_apart.wake()
         if sent := tuple(each for each in pendings if each.number):
             self._backend.cancel(sent)
         if held := tuple(each for each in pendings if each not in sent):
@@ -415,7 +418,14 @@ class SessionOrder:
         last = max(committed, default=-1)
         for index, write in enumerate(writes):
             self._running = write
-            yield from self._finish(write, is_overtaken=index < last)
+            for awaited in self._finish(write, is_overtaken=index < last):
+                if self._running is write is writes[-1] and write.may_be_overtaken:
+                    self._apart.append(write)
+                    self._end_run()
+                yield awaited
+        self._apart.remove(writes[-1]) if writes[-1] in self._apart else self._end_run()
+
+    def _end_run(self) -> None:
         self._running, self._is_running = None, False
         self._advance()
 

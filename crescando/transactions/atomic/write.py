@@ -32,6 +32,7 @@ from crescando.client.execution.batches import (
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
+from crescando.client.execution.locks import report_wait
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -69,6 +70,7 @@ from crescando.types import FULL_RING, Position
 
 if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.transactions.passage import Passage
     from crescando.transactions.update_guards import UpdateGuard
 
 _T = TypeVar("_T")
@@ -115,6 +117,10 @@ def _is_partial(writes: Sequence[Request]) -> bool:
 
 class _RowsLockedError(ConflictError):
     """A write was not sent, because it may have to wait for row locks."""
+
+
+class _WaitedError(Exception):
+    """A write has waited for a lock, and must be planned again."""
 
 
 def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[], None]) -> bool:
@@ -171,7 +177,7 @@ class AtomicWrite:
         is_estimated: bool = False,
     ) -> None:
         self._is_estimated = is_estimated
-        self._is_starved = False
+        self._is_starved = self._has_met_fence = False
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
@@ -212,11 +218,11 @@ class AtomicWrite:
         dispatcher, writes = self._dispatcher, self._writes
         keys = supplied_keys(writes) if self._generation.has_keys else ()
         self._claims = Claims(dispatcher.backend, keys, self._generation.current)
-        self._is_stopped = _is_fenced(writes)
+        is_fenced = _is_fenced(writes)
+        self._is_stopped = is_fenced and any(_schema(each).blocks_writes for each in writes)
         """Whether a lock makes it wait."""
-        avoiding = self._fence_guards() if self._is_stopped else None
-        self._is_stopped &= avoiding is None
-        self.is_plain = is_plain(dispatcher, request, avoids_fence=avoiding is not None)
+        self._passage: Passage | None = None
+        self.is_plain = is_plain(dispatcher, request, avoids_fence=True)
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         self._estimate: SizeEstimate | None = None
@@ -228,23 +234,39 @@ class AtomicWrite:
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
-        if self.is_plain and avoiding is None:
+        if self.is_plain and not is_fenced:
             self._direct: Request | None = completed(request, writes)
             return
         prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
         if prefers_guards and (guards := [] if self.is_plain else self._guards()) is not None:
-            commit = guarded_write([*guards, *(avoiding or ())], writes, avoids_fence=avoiding is not None)
-            self.commit = checked_size(commit, dispatcher.backend.request_bytes_max)
+            self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
         elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
             self.commit = checked_size(guarded_write((), replacing), dispatcher.backend.request_bytes_max)
             self._replaces = True
+        self._pass_fences()
         self._direct = self.commit
 
-    def _fence_guards(self) -> list[Guard] | None:
-        from crescando.transactions.atomic.fences import fence_guards
-        from crescando.transactions.layout import layout_of
+    def _pass_fences(self) -> None:
+        """Extend the `commit` for the fences of its tables, or withdraw it if it must wait."""
+        if self.commit is None or not any(each.schema and each.schema.fence for each in self.commit.steps):
+            return
+        from crescando.transactions.passage import passage_for, steps_of
 
-        return fence_guards(layout_of(self._dispatcher, _schema(self._request)), self._writes)
+        self._passage = passage_for(self._dispatcher, steps_of(self.commit))
+        self.commit = None if self._passage is None else self._passage.added_to(self.commit)
+        self._is_stopped |= self._passage is None
+
+    @property
+    def _fenced(self) -> list[TableSchema]:
+        """Those of its tables that a transaction has fenced."""
+        tables = [each.schema for each in (self.commit.steps if self.commit else self._writes)]
+        return [each for each in tables if each and each.fence and each.fence.is_lasting]
+
+    def _is_blocked(self) -> Steps[bool]:
+        """Return whether a transaction's fence would abort the `commit` now."""
+        if self._passage is None or self.commit is None or not self._fenced:
+            return False
+        return not (yield from self._passage.is_open(self._dispatcher))
 
     @property
     def _skips_duplicates(self) -> bool:
@@ -267,7 +289,8 @@ class AtomicWrite:
     @property
     def may_be_overtaken(self) -> bool:
         """Whether the later operations of its session need not wait for it."""
-        return getattr(self.pending, "is_blocking", False) and self.is_large and not self._generation.has_keys
+        is_slow = self.is_large or self._has_met_fence
+        return getattr(self.pending, "is_blocking", False) and is_slow and not self._generation.has_keys
 
     def release_small(self) -> Request | None:
         """Return the request of a write that has waited only for its estimate, and turned out small."""
@@ -304,7 +327,7 @@ class AtomicWrite:
         is_ready = self._direct is not None and not (self.is_withdrawn or is_measured or self._replaces)
         if self._is_partial and sum(map(rows_of, self._writes)) > 1:
             return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
-        if self.commit is not None and self._has_pending_rules:
+        if self.commit is not None and (self._has_pending_rules or self._passage is not None):
             return None  # Nor this one, which may have to wait for them.
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
 
@@ -429,6 +452,8 @@ class AtomicWrite:
         end_s = start_s + dispatcher.timeout_s
         for n_failures in count():
             try:
+                if reason == CONFLICT_MESSAGE and (yield from self._is_blocked()):
+                    reason = self._wait_for_fence()
                 if reason == CONFLICT_MESSAGE and self.commit is not None and not self.is_plain:
                     if not self._is_partial:
                         yield from self._raise_cause()
@@ -445,10 +470,14 @@ class AtomicWrite:
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
                 self._direct = self.commit = None
+            except _WaitedError:
+                yield from self._follow_schema()
+                reason, end_s = "", time.monotonic() + dispatcher.timeout_s
             except LastingDeadlockError:
                 raise
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
+                self._has_met_fence |= reason != CONFLICT_MESSAGE and bool(self._fenced)
                 self._is_starved = reason == CONFLICT_MESSAGE and is_starved(
                     dispatcher, self._request.shape.table, start_s, n_failures + 1
                 )
@@ -477,16 +506,37 @@ class AtomicWrite:
             reason = "other writes changed the rows that it depends on; run it again"
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
 
+    def _wait_for_fence(self) -> str:
+        """Report that it waits for a transaction, and return the reason."""
+        from crescando.transactions.commit import locked_reason
+
+        fenced, self._has_met_fence = self._fenced, True
+        report_wait(self._dispatcher.backend, fenced)
+        if self._dispatcher.locking.is_default:
+            self._direct = self.commit = None  # A transaction waits, with lock_timeout.
+        return locked_reason(fenced[0])
+
     def _attempt(self) -> Steps[WriteOutcome]:
-        if self._is_stopped or (self._direct is None and _is_fenced(self._writes)):
+        from crescando.transactions.table_locks import TableLocks
+
+        if (estimating := self.estimating) is not None:
+            yield estimating
+        # Storage would have to apply a large write to the forks without preparation.
+        if (self._is_stopped or (self.is_large and _is_fenced(self._writes))) and (fenced := self._fenced):
+            reason = self._wait_for_fence()
+            if not self._dispatcher.locking.is_default:
+                raise ConflictError(reason)
+            if self.is_large:
+                with closing(TableLocks(self._dispatcher, None)) as locks:
+                    yield from locks.await_writable(fenced[0])
+                raise _WaitedError
+        elif self._is_stopped or (self._direct is None and _is_fenced(self._writes) and not self._fenced):
             if not self._dispatcher.locking.is_default:
                 raise ConflictError(
                     next(filter(None, (unwritable(_schema(x), x.shape) for x in self._writes)))
                 )
             self._direct = self.commit = None  # A transaction waits, with lock_timeout.
         request = self._direct
-        if (estimating := self.estimating) is not None:
-            yield estimating
         if request is None and self.is_large and self._has_pending_rules:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
@@ -559,6 +609,10 @@ class AtomicWrite:
         if self._replaces:
             counts = (Count(FULL_RING, rows_of(each), 0, step=at) for at, each in enumerate(self._writes))
             return WriteOutcome(outcome.position, tuple(counts))
+        if self._passage is not None and self._passage.writes:
+            return WriteOutcome(
+                outcome.position, tuple(x for x in outcome.counts if x.step < len(self._writes))
+            )
         return outcome
 
     def _follow_schema(self) -> Steps[bool]:

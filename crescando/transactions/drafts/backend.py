@@ -36,8 +36,8 @@ class _Draft(PrivateTables, Protocol):
 class DraftDispatcher(Dispatcher):
     """Sends operations on a draft's tables directly to the store, past the transaction's buffers."""
 
-    def __init__(self, session: Dispatcher, draft: _Draft) -> None:
-        super().__init__(cast("Backend", _DraftBackend(session.unordered.backend, draft)), session.timeout_s)
+    def __init__(self, session: Dispatcher, draft: PrivateTables, backend: PrivateBackend) -> None:
+        super().__init__(cast("Backend", backend), session.timeout_s)
         self._session, self.draft = session, draft
         self.order, self.locking, self.unread = session.order, session.locking, session.unread
         self.current_values, self.reuse = session.current_values, session.reuse
@@ -60,16 +60,13 @@ class DraftDispatcher(Dispatcher):
         """Do nothing: the transaction has prepared for it."""
 
 
-class _DraftBackend:
-    """A `Backend` with a private catalog. Its DDL blocks, and returns completed futures."""
+class PrivateBackend:
+    """A `Backend` with a private `catalog`."""
 
-    def __init__(self, backend: Backend, draft: _Draft) -> None:
-        self._backend, self._draft = backend, draft
-        self.catalog = draft.catalog.current
+    def __init__(self, backend: Backend, draft: _Draft, catalog: Callable[[], Catalog]) -> None:
+        self._backend, self._draft, self.catalog = backend, draft, catalog
 
     def __getattr__(self, name: str) -> Any:
-        if name in ("add_column", "drop_column", "drop_table", "rename_column"):
-            return partial(_completed, self._draft.apply, name)
         return getattr(self._backend, name)
 
     def refresh_catalog(self) -> Future[Catalog]:
@@ -88,6 +85,15 @@ class _DraftBackend:
         if request.schema is not None:
             self._draft.require_created([request.schema])
         return self._backend.explain(request)
+
+
+class DraftBackend(PrivateBackend):
+    """Also keeps DDL in the draft. That blocks, and returns completed futures."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("add_column", "drop_column", "drop_table", "rename_column"):
+            return partial(_completed, self._draft.apply, name)
+        return getattr(self._backend, name)
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         create = self._draft.create_copy if schema.is_hidden else partial(self._draft.apply, "create_table")

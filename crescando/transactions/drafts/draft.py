@@ -1,16 +1,17 @@
-"""The uncommitted DDL of one transaction. Most of its methods block; those that end it do not.
+"""The uncommitted DDL and the forks of one transaction. Most methods block; those that end it do not.
 
 Invariants:
 
 - A committed entry is locked before its private definition changes, and its rows change only at the commit.
 - The rows of a hidden table do not change while a savepoint refers to it; a copy takes its place.
+- A table that has only a fence is locked entirely before its private definition changes.
 - The transaction keeps its snapshot until it locks or changes a table that other sessions can write.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from typing import TypeVar
@@ -25,24 +26,28 @@ from crescando.client.alteration.copies import create_copy, fill, on_copy
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import Locked, interruptibly, result_steps, table_of
+from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.errors import (
     OUTDATED,
     ClosedError,
     ConflictError,
     CrescandoError,
+    MemoryFullError,
     ReadCancelledError,
     RefusedError,
+    StatementError,
     is_contention,
 )
 from crescando.protocol.commits import HeldLock, require_writable
-from crescando.schema import TableSchema
-from crescando.transactions.commit import are_temporary, leave_snapshot
-from crescando.transactions.drafts.backend import DraftDispatcher
+from crescando.schema import Fence, TableSchema
+from crescando.transactions.commit import are_temporary, leave_snapshot, position_of
+from crescando.transactions.drafts.backend import DraftBackend, DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.ending import Ending
+from crescando.transactions.guarded import fork_write, guarded_write
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.publication import publish_steps
 from crescando.transactions.sender import Sender
@@ -65,6 +70,8 @@ class Draft:
         Whether the store has been asked to hold anything.
     empty_tables : set of int
         The tables that the transaction has created, and of which the store has no rows yet.
+    unfenced : dict
+        By id, the definitions that tables had when it fenced them.
     error : CrescandoError or None
         Why the transaction cannot continue.
     """
@@ -76,16 +83,19 @@ class Draft:
         self._locks, self._before_change = locks, before_change
         self._owner = next(self._home.root.shared.setdefault(Draft, count()))
         self.catalog = PrivateCatalog(self._backend)
-        self._rows = BufferedRows(sender, overlays, self.catalog)
-        self.dispatcher = DraftDispatcher(self._home, self)
+        self.rows = BufferedRows(sender, overlays, self.catalog)
+        self.dispatcher = DraftDispatcher(
+            self._home, self, DraftBackend(self._backend, self, self.catalog.current)
+        )
         self._saved = WeakSet[Definitions]()
         self.empty_tables: set[int] = set()
+        self.unfenced: dict[int, TableSchema] = {}
         self._deferred = DeferredTables(self._backend, self._owner)
         self._was_deferrable = False
         """Whether `can_defer` held for the latest new entry. A single table needs no reserved ids."""
         self._process = self._backend.process
         self._mutex = threading.RLock()
-        self.is_used = self._is_closed = self._is_copying = False
+        self.is_used = self.is_closed = self._is_copying = False
         self.error: CrescandoError | None = None
 
     # Definitions.
@@ -107,7 +117,7 @@ class Draft:
         while not self._prepare(before, changes):
             before, changes = self.catalog.effect(method, *arguments)
         tables = {
-            key if new is None or key in before else self._add(new): new
+            key if new is None or key in before else self._add(new): new and replace(new, origin=-1)
             for key, new in changes.tables.items()
         }
         self.empty_tables |= tables.keys() - before.keys()
@@ -117,7 +127,7 @@ class Draft:
         """Add an index to a table that the transaction has created, without blocking."""
         self._before_change(self.catalog.current()[table.name], table)
         self.catalog.annotate(table)
-        self._rows.rebind(table)
+        self.rows.rebind(table)
 
     def _prepare(self, before: dict[int, TableSchema], changes: Definitions) -> bool:
         """Lock the entries that change; return False if the change must be computed again."""
@@ -135,8 +145,8 @@ class Draft:
             if (new := changes.tables[key]) is None or old.view:
                 continue
             is_reshaped = [x.id for x in old.columns] != [x.id for x in new.columns]
-            if (is_reshaped and self._rows.is_written(old.name)) or self._loses_counter(old, new):
-                self._settle(old.name)
+            if (is_reshaped and self.rows.is_written(old.name)) or self._loses_counter(old, new):
+                self.settle(old.name)
                 return False
         return True
 
@@ -154,7 +164,7 @@ class Draft:
         if not (is_in_series and self._deferred.unused_ids and self.catalog.stored):
             return self._create(table, table.name, reserves_ids=is_in_series)
         with self._mutex:
-            self._check_open()
+            self.check_open()
             hidden = self._deferred.add(self._storage_for(table, table.name))
         self.catalog.stored[hidden.id] = hidden
         return hidden.id
@@ -177,7 +187,7 @@ class Draft:
             if any(column.identity for x in tables if x.id in changes.originals for column in x.columns):
                 self._inherit_counters(changes)
             self.catalog.update(changes)
-            self._rows.follow()
+            self.rows.follow()
 
     def _inherit_counters(self, changes: Definitions) -> None:
         """Let each copy continue the identity columns that it has not restarted."""
@@ -189,7 +199,7 @@ class Draft:
 
     def end_statement(self) -> None:
         """Drop the hidden tables to which no definition refers any longer."""
-        if self.error is None and not self._is_closed:
+        if self.error is None and not self.is_closed:
             tables = self.catalog.definitions.tables
             if abandoned := {key: None for key, each in tables.items() if each and each.is_hidden}:
                 self.catalog.update(Definitions(abandoned))
@@ -210,6 +220,10 @@ class Draft:
 
     def _hold(self, tables: Iterable[TableSchema]) -> bool:
         """Lock these versions of entries in the store; return False, after any wait, if one is outdated."""
+        tables = list(tables)
+        if shared := [x for x in tables if x.origin >= 0 or x.id in self.fenced_ids()]:
+            self._take_over(shared)
+            return False
         wanted = [each for each in tables if each.id not in self.catalog.stored]
         for each in wanted:
             if each.locked_by:
@@ -226,19 +240,72 @@ class Draft:
             self._update(Definitions({each.id: each for each in wanted}))
         return True
 
+    def unlock(self) -> None:
+        """Do nothing: its locks last until the transaction ends."""
+
+    # Fences.
+
+    def fenced_ids(self) -> tuple[int, ...]:
+        """Return the tables that it has locked, but that other sessions can still write."""
+        return tuple(key for key, each in self.catalog.stored.copy().items() if each.fence is not None)
+
+    def set_fences(self, fences: Mapping[int, Fence], locks: Sequence[TableSchema] = ()) -> None:
+        """Change the fences of tables, but not their forks. It holds them all, apart from the new `locks`."""
+        changed = {}
+        for key, fence in fences.items():
+            old = self.catalog.stored[key].fence if key in self.catalog.stored else None
+            if (new := replace(fence, forks=old.forks if old else ())) != old:
+                changed[key] = new
+        if changed:
+            self._stage(locks=locks, fences=changed)
+            self.unfenced.update((each.id, each) for each in locks)
+            self._update(Definitions({each.id: each for each in locks}))
+
+    def release_unused(self, needed: Container[int]) -> None:
+        """Drop the unused forks, and unlock the fenced tables that have none and are not `needed`."""
+        self.end_statement()
+        tables = self.catalog.definitions.tables
+        unused = [x for x in self.fenced_ids() if tables.get(x) is not None and x not in needed]
+        if unused := [key for key in unused if not any(key in each.tables for each in self._saved)]:
+            with self._uninterrupted():
+                self.catalog.definitions = Definitions({x: y for x, y in tables.items() if x not in unused})
+                self._release(is_hidden=False)
+                self.rows.follow()
+
+    def exclude_writers(self, keys: Collection[int]) -> None:
+        """Replace the fences of some tables by locks, and then validate the reads of their forks."""
+        self._bypass_snapshot(keys)
+        if fenced := [key for key in self.fenced_ids() if key in keys]:
+            self._stage(fences=dict.fromkeys(fenced))
+        self._wait(
+            self.rows.validate([x for x in self.rows.overlays.values() if x.layout.schema.origin in keys])
+        )
+
+    def _take_over(self, tables: Sequence[TableSchema]) -> None:
+        """Prepare DDL on fenced tables. Their forks become copies, which replace them in the catalog."""
+        for each in tables:
+            interruptibly(self._locks.acquire(each, LockMode.SHARE_ROW_EXCLUSIVE))
+        self.exclude_writers([each.shared_id for each in tables])
+        forks = [
+            each for each in self.catalog.current().values() if each.origin in {x.shared_id for x in tables}
+        ]
+        self._update(
+            Definitions({x.id: replace(x, origin=-1) for x in forks}, {x.id: x.origin for x in forks})
+        )
+
     # Rows.
 
     def require_stored(self, name: str) -> None:
         """See `PrivateTables.require_stored`."""
-        if self._rows.is_written(name) and not self._is_copying:
-            self._settle(name)
+        if self.rows.is_written(name) and not self._is_copying:
+            self.settle(name)
             raise RefusedError(OUTDATED)
 
     def loads_in_place(self, table: TableSchema) -> bool:
         """Return whether `before_load` would copy no table."""
         parents = (each.table for each in table.enforced if isinstance(each, ForeignKey))
-        written = [self.catalog.current()[name] for name in parents if self._rows.is_written(name)]
-        return all(map(self._can_load_into, (table, *written)))
+        written = [self.catalog.current()[name] for name in parents if self.rows.is_written(name)]
+        return all(each.origin < 0 and self._can_load_into(each) for each in (table, *written))
 
     def before_load(self, name: str) -> None:
         """Prepare a load through `dispatcher`, which validates against stored rows. The id may change."""
@@ -249,7 +316,7 @@ class Draft:
                 self.require_stored(each)
 
         self._schema_change(name).run(attempt)
-        self._settle(name)
+        self.settle(name)
 
     def _is_private(self, table: int) -> bool:
         return self.catalog.is_new(table) and not any(table in each.tables for each in self._saved)
@@ -257,28 +324,52 @@ class Draft:
     def _can_load_into(self, table: TableSchema) -> bool:
         return self._is_private(table.id) and has_same_key(self.catalog.stored[table.id], table)
 
-    def _settle(self, name: str) -> None:
+    def settle(self, name: str) -> None:
         """Give a held table stored rows that include its buffered writes, and that nobody else needs."""
-        table, overlays = self.catalog.current()[name], self._rows.overlays
+        table, overlays = self.catalog.current()[name], self.rows.overlays
         self.require_created([table])
         self.empty_tables.discard(table.id)
         self._bypass_snapshot([table.id])
-        if self._can_load_into(table):
-            with self._uninterrupted():
-                if name in overlays:
-                    self._wait(self._rows.flush(name, table))
+        if self._can_load_into(table) and self.rows.fits_one_commit(name):
+            if name in overlays:
+                with self._uninterrupted(unless=MemoryFullError):
+                    self._wait(self.rows.flush(name, table))
                     del overlays[name]
             return
-        change, self._is_copying = self._schema_change(name), True
+        self._is_copying = True
         try:
-            copy = create_copy(change, table, table)
-            with change.pin([name]) as pinned:
-                fill(change, pinned, table, Alteration(table), copy)
+            copy = self._forked(table) or self._copied(table)
             if name in overlays:
-                self._wait(self._rows.flush(name, copy))
+                self._wait(self.rows.flush(name, copy))
         finally:
             self._is_copying = False
-        self._update(Definitions({table.id: None, copy.id: on_copy(table, copy)}, {copy.id: table.id}))
+        originals = {copy.id: table.id} if copy.origin < 0 else {}
+        self._update(Definitions({table.id: None, copy.id: copy}, originals))
+
+    def _forked(self, table: TableSchema) -> TableSchema | None:
+        """Return a copy that shares the arrays of a table, or None if storage cannot make one."""
+        is_shared = table.shared_id in self.fenced_ids()
+        if not (is_shared or self._wait(can_fork(self._backend, [table.id]))):
+            return None
+        stored = self.catalog.stored[self._create(table, table.name)]
+        self._bypass_snapshot([stored.id])
+        if is_shared:  # Other sessions must write it too from the position at which it is filled.
+            fence = self.catalog.stored[table.shared_id].fence
+            assert fence is not None
+            self._stage(fences={table.shared_id: replace(fence, forks=(*fence.forks, stored.id))})
+        (sent,) = self._sender.send([guarded_write((), [fork_write(stored, table.id)])])
+        self._wait(each for each in [sent])
+        if isinstance(sent.exception(), StatementError) and not is_shared:
+            return None  # The table has another layout in storage than in the private catalog.
+        position_of(sent)
+        return replace(on_copy(table, stored), origin=table.shared_id if is_shared else table.origin)
+
+    def _copied(self, table: TableSchema) -> TableSchema:
+        change = self._schema_change(table.name)
+        copy = create_copy(change, table, table)
+        with change.pin([table.name]) as pinned:
+            fill(change, pinned, table, Alteration(table), copy)
+        return on_copy(table, copy)
 
     def _schema_change(self, name: str) -> SchemaChange:
         return SchemaChange(self.dispatcher, TIMEOUT_S_MAX - 1, f"the change of table {name!r}")
@@ -288,7 +379,7 @@ class Draft:
         sender, keys = self._sender, set(keys)
         if (snapshot := sender.snapshot) is None:
             return
-        for each in self._rows.overlays.values():
+        for each in self.rows.overlays.values():
             self._wait(each.reads.compute_digests())
         committed = [x for x in self._backend.catalog().values() if x.id in keys and not x.is_hidden]
         if not are_temporary(each for each in committed if not each.view):
@@ -306,9 +397,11 @@ class Draft:
         self._saved.add(saved := Definitions(self.catalog.definitions.tables))
         return saved
 
-    def revert(self, saved: Definitions | None, overlays: Iterable[Overlay]) -> None:
-        """Return to a `mark`, or to the beginning, with the overlays of that time."""
-        saved = saved or Definitions()
+    def revert(
+        self, saved: Definitions | None, overlays: Iterable[Overlay], retained: Mapping[int, TableSchema]
+    ) -> None:
+        """Return to a `mark`, or to the beginning, with the overlays of that time. `retained` stay locked."""
+        saved = Definitions({**retained, **(saved or Definitions()).tables})
         if saved.tables == self.catalog.definitions.tables:
             return
         with self._uninterrupted():
@@ -318,12 +411,12 @@ class Draft:
             self.catalog.definitions = saved
             self.catalog.update(Definitions())
             self._release(is_hidden=False)
-            self._rows.follow(overlays)
+            self.rows.follow(overlays)
             self._release(is_hidden=True)
 
     def retain_reads(self, tables: Container[int]) -> None:
         """See `BufferedRows.retain_reads`."""
-        self._rows.retain_reads(tables)
+        self.rows.retain_reads(tables)
 
     def _release(self, *, is_hidden: bool) -> None:
         """Drop the hidden tables, or unlock the entries, that are no longer needed."""
@@ -341,13 +434,18 @@ class Draft:
 
     # The store.
 
+    @property
+    def deferred_ids(self) -> set[int]:
+        """The tables that the store may still lack."""
+        return set(self._deferred.tables)
+
     def create_deferred(self, needed: Iterable[TableSchema]) -> Steps[None]:
         """Create all deferred tables if one is `needed` for more than an operation in the log."""
         if not any(each.id in self._deferred.tables for each in needed):
             return
         tables = list(self._deferred.tables.values())
         with self._mutex:
-            self._check_open()
+            self.check_open()
             staged = self._backend.stage(self._owner, deferred=tables)
         yield staged
         after = staged.result()
@@ -360,9 +458,9 @@ class Draft:
         """Like `create_deferred`, but block."""
         self._wait(self.create_deferred(needed))
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
         """Raise after `close`, whose request no other may follow. The caller holds the mutex."""
-        if self._is_closed:
+        if self.is_closed:
             raise ReadCancelledError("the transaction was rolled back")
         self.check()
 
@@ -373,13 +471,20 @@ class Draft:
         released: Sequence[int] = (),
         *,
         reserves_ids: bool = False,
+        fences: Mapping[int, Fence | None] | None = None,
     ) -> None:
+        fenced = [self.catalog.stored[key] for key in self.fenced_ids() if key not in released]
         self._bypass_snapshot(each.id for each in locks)
         with self._mutex:
-            self._check_open()
+            self.check_open()
             self.is_used = True
             staged = self._backend.stage(
-                self._owner, [(x.id, x.version) for x in locks], tables, released, reserves_ids=reserves_ids
+                self._owner,
+                [(x.id, x.version) for x in locks],
+                tables,
+                released,
+                reserves_ids=reserves_ids,
+                fences=tuple((fences or {}).items()),
             )
         with self._uninterrupted():
             self._wait(_completion(staged))
@@ -388,9 +493,9 @@ class Draft:
         after, stored = staged.result(), self.catalog.stored
         if not stored:
             self._process = self._backend.process
-        for old in (*locks, *(x for x in tables if x.id != NEW), *map(stored.pop, released)):
+        for old in (*locks, *fenced, *(x for x in tables if x.id != NEW), *map(stored.pop, released)):
             if (new := after.by_id(old.id)) is not None:
-                self._rows.record_version(old, new)
+                self.rows.record_version(old, new)
                 if old.id not in released:
                     stored[old.id] = new
         created = {each.name for each in tables if each.id == NEW}
@@ -402,6 +507,9 @@ class Draft:
         if not all(map(after.by_id, held)) or not created <= {each.name for each in stored.values()}:
             self.error = _lost()
         self.check()
+        tables_now = self.catalog.definitions.tables
+        if any(tables_now.get(each.id) and stored[each.id].version != each.version for each in fenced):
+            self._update(Definitions())
 
     def check(self) -> None:
         """Raise the `error`, which includes that the store has ended the draft."""
@@ -411,10 +519,12 @@ class Draft:
             raise self.error
 
     @contextmanager
-    def _uninterrupted(self) -> Iterator[None]:
+    def _uninterrupted(self, unless: type[Exception] | tuple[()] = ()) -> Iterator[None]:
         """Abort the transaction if a block fails, since the draft may then disagree with the store."""
         try:
             yield
+        except unless:
+            raise
         except BaseException as error:
             self.error = self.error or ConflictError(
                 str(error)
@@ -429,12 +539,16 @@ class Draft:
     def commit_steps(self, ending: Ending, locks: Sequence[HeldLock]) -> Steps[int | None]:
         """Publish the definitions together with the transaction's writes."""
         has_snapshot = self._sender.snapshot is not None
-        yield from leave_snapshot(self._sender, list(self._rows.overlays.values()))
+        yield from leave_snapshot(self._sender, list(self.rows.overlays.values()))
         yield from self.create_deferred(self.catalog.stored.values())
-        reads, writes = yield from self._rows.for_commit()
+        reads, writes = yield from self.rows.for_commit()
         definitions = self.catalog.definitions
-        tables = [each for each in definitions.tables.values() if each and not each.is_hidden]
-        dropped = [key for key, each in definitions.tables.items() if each is None]
+        forks = {each.origin: each.id for each in definitions.tables.values() if each and each.origin >= 0}
+        tables = [
+            each for each in definitions.tables.values() if each and not each.is_hidden and each.origin < 0
+        ]
+        dropped = [key for key, each in definitions.tables.items() if each is None and key not in forks]
+        writes += [fork_write(self.catalog.stored[key], fork) for key, fork in forks.items()]
         changed = [*tables, *map(self.catalog.stored.get, dropped), *(each.schema for each in writes)]
         if has_snapshot and are_temporary(changed):
             reads = []  # For other sessions the transaction is read-only, so it holds as of its snapshot.
@@ -442,13 +556,13 @@ class Draft:
             self._sender, self._owner, tables, dropped, reads, writes, locks, ending.mark_sent
         )
         position = yield from ending.claiming(steps)
-        self._is_closed = True
+        self.is_closed = not forks  # `close` drops those.
         return position
 
     def close(self) -> Future[object] | None:
         """Discard the draft unless it has been published; return the request for that, if one is needed."""
         with self._mutex, suppress(ClosedError):
-            was_closed, self._is_closed = self._is_closed, True
+            was_closed, self.is_closed = self.is_closed, True
             self._deferred.remove(self._deferred.tables)
             return self._backend.publish(self._owner) if self.is_used and not was_closed else None
         return None
@@ -460,8 +574,8 @@ def _completion(future: Future[T]) -> Steps[None]:
 
 def _lost() -> ConflictError:
     return ConflictError(
-        "the store has undone the transaction's schema changes, because it lost the connection; "
-        "run the transaction again"
+        "the store has undone the transaction's schema changes and large writes, because it lost the "
+        "connection; run the transaction again"
     )
 
 

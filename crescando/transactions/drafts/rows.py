@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from dataclasses import replace as with_fields
 
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ConflictError
+from crescando.engine.expressions.row_hash import WORD
+from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import Request
+from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
+from crescando.transactions.commit import check_size
 from crescando.transactions.drafts.catalog import PrivateCatalog
 from crescando.transactions.ending import Ending
-from crescando.transactions.layout import layout_of
+from crescando.transactions.guarded import guarded_write
+from crescando.transactions.layout import coalesced, layout_of
 from crescando.transactions.overlay import Overlay
-from crescando.transactions.reads import RecordedRead
+from crescando.transactions.reads import RecordedRead, digest_of
 from crescando.transactions.sender import Sender
 from crescando.transactions.versions import bound_to, is_equivalent
 
@@ -87,6 +90,8 @@ class BufferedRows:
             overlay.rebind(layout_of(self._sender.home, table))
 
     def _keep_reads(self, overlay: Overlay) -> None:
+        if overlay.layout.schema.origin >= 0:
+            return  # They have been validated, but a savepoint may restore them with their fork.
         if not self._catalog.is_new(overlay.layout.schema.id):
             overlay.record_checks()
             self._reads += overlay.reads.completed
@@ -96,12 +101,44 @@ class BufferedRows:
         """Validate only the reads of some tables, after the statements on the others have been undone."""
         self._reads = [read for read in self._reads if read.check.shape.table in tables]
 
+    def validate(self, overlays: Collection[Overlay], *, is_complete: bool = False) -> Steps[None]:
+        """Raise `ConflictError` unless the reads of some tables hold; if `is_complete`, all earlier ones."""
+        ids, reads = {each.layout.schema.id for each in overlays}, list[RecordedRead]()
+        for overlay in overlays:
+            for each in (overlay, *overlay.probes.values()):
+                yield from each.compact_reads()
+            n_recorded = len(overlay.reads.completed)
+            overlay.record_checks()
+            reads += overlay.reads.completed
+            del overlay.reads.completed[n_recorded:]
+        reads += [each for each in self._kept_reads() if is_complete or each.check.shape.table in ids]
+        for start in range(0, len(reads), FLUSHED_MAX):
+            part = reads[start : start + FLUSHED_MAX]
+            for read, sent in zip(part, self._sender.send([each.check for each in part]), strict=True):
+                yield sent
+                has_failed = isinstance(sent.exception(), ReadFailedError | SchemaChanged)
+                if has_failed or digest_of(sent.result()) != (read.digest or 0) & WORD:
+                    raise ConflictError(CONFLICT_MESSAGE)
+
+    def fits_one_commit(self, name: str) -> bool:
+        """Return whether the `flush` of a table would apply all its writes or none."""
+        return not self.is_written(name) or self._as_commit(self.overlays[name]) is not None
+
+    def _as_commit(self, overlay: Overlay) -> list[Request] | None:
+        try:
+            check_size(writes := overlay.writes(), self._sender.home.backend.request_bytes_max // 2)
+        except TransactionTooLargeError:
+            return None
+        return writes
+
     def flush(self, name: str, target: TableSchema) -> Steps[int]:
         """Apply a table's buffered writes to a hidden table, which has the rows that they were made for."""
         overlay = self.overlays[name]
-        return Ending(self._sender, [overlay]).claiming(
-            self._write([bound_to(x, target) for x in overlay.log])
-        )
+        if (writes := self._as_commit(overlay)) is None:
+            log = [bound_to(write, target) for each in overlay.log for write in coalesced([each])]
+        else:
+            log = [guarded_write((), [bound_to(each, target) for each in writes])] if writes else []
+        return Ending(self._sender, [overlay]).claiming(self._write(log))
 
     def _write(self, log: list[Request]) -> Steps[int]:
         position = 0
@@ -117,6 +154,10 @@ class BufferedRows:
     def for_commit(self) -> Steps[tuple[list[RecordedRead], list[Request]]]:
         """Flush the hidden tables, and return the reads and writes of the others."""
         hidden = {name: x for name, x in self.overlays.items() if self._catalog.is_new(x.layout.schema.id)}
+        for name, each in list(hidden.items()):
+            if len(each.log) > FLUSHED_MAX:
+                yield from self.flush(name, each.layout.schema)
+                del hidden[name], self.overlays[name]
         log = [bound_to(write, each.layout.schema) for each in hidden.values() for write in each.log]
         yield from Ending(self._sender, list(hidden.values())).claiming(self._write(log))
         for name in hidden:
@@ -127,6 +168,10 @@ class BufferedRows:
                 yield from each.compact_reads()
             self._keep_reads(overlay)
             writes += [bound_to(each, overlay.layout.schema) for each in overlay.writes()]
+        return self._kept_reads(), writes
+
+    def _kept_reads(self) -> list[RecordedRead]:
+        """Return the reads under earlier definitions, for the versions that the store has now."""
         reads = []
         for read in self._reads:
             assert read.check.schema is not None
@@ -134,4 +179,4 @@ class BufferedRows:
             # A rollback may have removed a column that was read under the table's lock.
             if all(stored.column_by_id(each.id) for each in read.check.schema.columns):
                 reads.append(with_fields(read, check=bound_to(read.check, stored)))
-        return reads, writes
+        return reads

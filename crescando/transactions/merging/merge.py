@@ -16,14 +16,14 @@ from typing import Any, NamedTuple, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.catalog.constraints import Key, Unique
+from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.pin import Pinned
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
-from crescando.client.execution.preparation import Preparation, SizeEstimate
+from crescando.client.execution.locks import DdlWaits, Locked, ddl_waits, interruptibly
+from crescando.client.execution.preparation import Preparation, can_fork
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
@@ -31,7 +31,6 @@ from crescando.client.integrity.violations import dangling, duplicate, orphaned
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.row_keys import with_row_key
-from crescando.engine.statement.shape import Kind, MergeShape
 from crescando.errors import (
     OUTDATED,
     ConflictError,
@@ -43,7 +42,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.commit import position_of
 from crescando.transactions.guarded import guarded_write
@@ -53,13 +52,9 @@ from crescando.transactions.merging.effects import Effects, Footprint, Link
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.merging.staging import StagingArea
 from crescando.transactions.table_locks import LockMode, TableLocks
-from crescando.transactions.versions import is_equivalent
-from crescando.types import FULL_RING
+from crescando.transactions.versions import has_same_definition
 
 T = TypeVar("T")
-
-LARGE_ROWS = 10_000
-"""A statement with a query is merged if it writes more rows."""
 
 PATIENCE_S = 1.0
 """How long a statement that has another way waits for the transactions that write its tables."""
@@ -87,12 +82,37 @@ class LargeChange(SchemaChange):
     ) -> None:
         super().__init__(session, timeout_s, f"the write to table {table.name!r}")
         self.session, self.check = session, check
+        self.is_serializable = not session.locking.is_default
+        """Whether the other tables that the statement reads must stay unchanged until its commit."""
+
+    def before_reading(self, tables: Iterable[TableSchema], *, may_give_up: bool) -> None:
+        """Let queries through `dispatcher` see the caller's own writes to some tables."""
+
+    @contextmanager
+    def fencing(self, footprint: Footprint, *, may_give_up: bool) -> Iterator[Locked]:
+        """Fence the tables of a merge for a ``with`` block, which receives them as it must use them."""
+        catalog, fences = footprint.catalog, footprint.fences()
+        with ExitStack() as stack:
+            with without_transactions(self, [catalog[name] for name in fences], may_give_up=may_give_up):
+                tables = [replace(catalog[x], pending=(), fence=y) for x, y in fences.items()]
+                fenced = stack.enter_context(self.locking(tables))
+            yield fenced
+
+    def defers(self, table: TableSchema, key: ForeignKey | Unique, *, is_gained: bool = True) -> bool:
+        """Return whether a transaction verifies a key later. Values are gained, or lost by its parent."""
+        return False
 
     def wait(self, steps: Steps[T]) -> T:
         """See `SchemaChange.wait`."""
         if not self._is_submitted:
             self.check()
         return super().wait(steps)
+
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Let a cancellation or the deadline end the waits for locks in a ``with`` block."""
+        with ddl_waits(DdlWaits(lambda: self.check() if self.left_s else None)), outside_pool():
+            yield
 
     def guard(self, area: StagingArea) -> ClientGuard:
         """Return the guard of a query whose rows will be staged in an area."""
@@ -106,16 +126,8 @@ class LargeChange(SchemaChange):
 
     def require_support(self, tables: Collection[TableSchema]) -> None:
         """Raise `UnmergeableError` unless every storage process stores some tables, and can merge rows."""
-        ids = [each.id for each in tables]
-        asked = SizeEstimate(self.backend, Request(MergeShape(Kind.UPDATE, ids[0], 0), (), (FULL_RING,)))
-        are_stored = self.result(self.backend.are_on_all_processes(ids))
-        self.wait(_completion(asked))
-        if not (are_stored and asked.is_large_everywhere):
+        if not self.wait(can_fork(self.backend, [each.id for each in tables])):
             raise UnmergeableError
-
-
-def _completion(estimate: SizeEstimate) -> Steps[None]:
-    yield estimate.done
 
 
 class Merge:
@@ -150,11 +162,13 @@ class Merge:
         for each in self._changes.values():
             each.staged.publish()
         for name, unique in self._footprint.uniques:
-            self._verify_unique(self._changes[name], unique)
+            if not self.change.defers(self._fenced[name], unique):
+                self._verify_unique(self._changes[name], unique)
         for link in self._footprint.referenced:
             self._verify_referenced(link)
         for link in self._footprint.referencing:
-            self._verify_referencing(link)
+            if not self.change.defers(self._fenced[link.table], link.key):
+                self._verify_referencing(link)
 
     def _counts(self, name: str, key: Key, wanted: Hashes) -> Any:
         """Return in how many rows of a table each of some values of a key would occur."""
@@ -198,6 +212,8 @@ class Merge:
         for bag, action in ((parent.deleted, key.on_delete), (parent.updated, key.on_update)):
             hashes = bag.distinct()
             if action in ("no action", "set default"):  # Another row may have received the value.
+                if len(hashes) and self.change.defers(self._fenced[table], key, is_gained=False):
+                    continue
                 lost.append(hashes[positions_in(parent.gained.ascending(), hashes) < 0])
             elif action == "restrict":
                 lost.append(hashes)
@@ -257,16 +273,13 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
         change.require_support([catalog[name] for name in footprint.effects])
         with ExitStack() as stack:
             area = stack.enter_context(closing(StagingArea(change)))
-            written = [catalog[name] for name in footprint.fences()]
-            with without_transactions(change, written, may_give_up=statement.has_alternative):
-                tables = [replace(catalog[x], pending=(), fence=y) for x, y in footprint.fences().items()]
-                fenced = stack.enter_context(change.locking(tables))
+            fenced = stack.enter_context(change.fencing(footprint, may_give_up=statement.has_alternative))
             merge = Merge(change, footprint, fenced, area, stack.enter_context(ExitStack()))
             result = stage(merge)
             merge.complete()
             results.append((merge.commit(), result))
 
-    with ddl_waits(DdlWaits(change.check)), outside_pool():
+    with change.waiting():
         try:
             change.run(attempt)
         except SchemaChanged:  # A client that is taken for dead also loses what it staged before the fences.
@@ -277,7 +290,7 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
 def _footprint(catalog: Mapping[str, TableSchema], statement: MergedStatement) -> Footprint:
     for each in (statement.table, *statement.sources):
         current = catalog.get(each.name)
-        if current is None or not is_equivalent(each.unlocked(), current.unlocked()):
+        if current is None or not has_same_definition(each, current):
             raise TableChangedError
     sources = {each.name for each in statement.sources if not each.followed}
     return Footprint(catalog, statement.table.name, deepcopy(statement.effects), sources)

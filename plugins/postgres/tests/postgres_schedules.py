@@ -22,7 +22,7 @@ from crescando_postgres.copy import incoming
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
 from crescando.query.writes import insert
-from crescando.transactions import dispatcher, keyless_locking, locking_overlay, locks, rounds
+from crescando.transactions import locking_overlay, locks, rounds, write_paths
 from crescando.transactions.locks import LockTable, TableWait
 
 N_SESSIONS, N_STEPS = 4, 28
@@ -38,10 +38,10 @@ THRESHOLDS = [
     (incoming, "INSERT_ROWS_MAX", 4),
     (rounds, "SHARED_MAX", 4),
     (locking_overlay, "SHARED_MAX", 4),
-    (locking_overlay, "LISTED_MAX", 2),
-    (keyless_locking, "LISTED_MAX", 2),
+    (write_paths, "LARGE_ROWS", 2),
+    (write_paths, "INSERTED_ROWS", 8),
     (locks, "LOCKS_MAX", 4),
-    (dispatcher, "LOCKED_ROWS_MAX", 40),
+    (write_paths, "BUFFERED_ROWS", 12),
 ]
 """The sizes above which a write takes another path, lowered so that the statements fall on both sides."""
 SIZES = 2, 4, 5, 5, 9, 41
@@ -400,7 +400,7 @@ class Schedule:
         self._tables = rng.sample(NAMES, rng.randint(1, 2))
         self._ledger, self._steps, self._excuse, self._seen = Ledger(), [], None, set()
         self._write_backs, self._sequence_users, self._in_block = {}, set(), set()
-        self._child_writes, self._n_buffered, self._rewrites = Counter(), Counter(), set()
+        self._child_writes = Counter()
 
     def run(self):
         """Return counts of what has happened, or raise `ScheduleError`."""
@@ -516,11 +516,6 @@ class Schedule:
 
     def _step(self, number, statement):
         waiting = dict(self._ours.running)
-        if isinstance(statement, Bulk) and number in self._in_block:
-            self._n_buffered[number] += len(statement.tags)
-            is_large = statement.startswith("INSERT") and len(statement.tags) > insert.BATCH_ROWS_MAX
-            if is_large and self._n_buffered[number] + N_STEPS // 2 > dispatcher.LOCKED_ROWS_MAX:
-                self._rewrites.add(number)
         theirs = None if self._excuse else self._theirs.step(number, statement)
         ours = self._ours.step(number, statement, theirs or ())
         self._steps.append(step := Step(number, statement, waiting, ours, theirs))
@@ -532,7 +527,6 @@ class Schedule:
         for each, outcome in ours.items():
             is_cancelled = statement == CANCEL and each == number
             self._record(each, waiting.get(each, statement), outcome, is_cancelled=is_cancelled)
-        self._rewrites &= self._in_block
 
     def _record(self, number, statement, outcome, *, is_cancelled):
         is_idle = self._ours.status(number) == TransactionStatus.IDLE
@@ -548,7 +542,7 @@ class Schedule:
         if is_idle:
             self._in_block.discard(number)
             self._sequence_users.discard(number)
-            del self._child_writes[number], self._n_buffered[number]
+            del self._child_writes[number]
             return
         self._in_block.add(number)
         if statement.startswith("UPDATE child") and outcome not in ([], "UPDATE 0"):
@@ -577,8 +571,9 @@ class Schedule:
             return "a deadlock aborts the whole transaction"
         if self._meets_recheck(step):
             return "PostgreSQL locks the parent when a transaction updates a child twice"
-        if self._rewrites:
-            return "an INSERT that is too large to buffer rewrites its table"
+        is_load = isinstance(step.statement, Bulk) and len(step.statement.tags) > insert.BATCH_ROWS_MAX
+        if is_load and self._ours.locks.implicit and step.ours.get(step.number) in _WAITS:
+            return "a bulk load waits for a transaction that has forked one of its tables"
         if len(step.waiting) > 1:
             return "order of several waiters"
         is_end = step.statement in ("COMMIT", "ROLLBACK")

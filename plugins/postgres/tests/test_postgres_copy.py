@@ -116,15 +116,18 @@ def test_copy_belongs_to_its_transaction(db):
     assert count(db) == 0
 
 
-def test_the_limits_on_a_row_and_on_a_transaction_end_a_copy(db, monkeypatch):
+def test_a_row_has_a_limit_but_a_transaction_has_none(db, monkeypatch):
     monkeypatch.setattr(incoming, "BLOCK_BYTES", 1_000)
     monkeypatch.setattr(incoming, "TRANSACTION_BYTES_MAX", 10_000)
     monkeypatch.setattr(splitting, "ROW_BYTES_MAX", 10_000)
 
     with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="a row of COPY data"):
         copy_in(db, "COPY items FROM STDIN CSV", '1,"', items(MANY))
-    with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="inside a transaction"), db.transaction():
+    with pytest.raises(psycopg.errors.UniqueViolation), db.transaction():
+        copy_in(db, "COPY items FROM STDIN CSV", items(MANY), items(1))
+    with db.transaction():
         copy_in(db, "COPY items FROM STDIN CSV", items(MANY))
+    assert db.execute("SELECT count(*) FROM items").fetchall() == [(MANY,)]
 
 
 def wait_until(condition):

@@ -265,7 +265,7 @@ def test_a_clause_that_cannot_lock_is_refused_by_name(server):
 @pytest.mark.parametrize("listed_max", [10_000, 2])
 def test_transactions_on_equal_rows_without_a_key(server, referee, monkeypatch, listed_max):  # noqa: F811
     monkeypatch.setattr(keyless_locking, "LISTED_MAX", listed_max)
-    monkeypatch.setattr("crescando.transactions.locks.HASHES_MAX", listed_max * 2)
+    monkeypatch.setattr("crescando.transactions.write_paths.LARGE_ROWS", listed_max)
     forms = [
         "INSERT INTO bag VALUES ({0}, {1}), ({1}, NULL)",
         "UPDATE bag SET b = {0} WHERE a = {1}",

@@ -1,7 +1,5 @@
 """CREATE TABLE AS and INSERT ... SELECT stage the pages of a large result as they arrive."""
 
-from contextlib import nullcontext
-
 import numpy as np
 import pytest
 
@@ -201,36 +199,36 @@ def test_an_upsert_of_many_pages_returns_its_rows(store, pipe):
 
 
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
-def test_a_transaction_loads_only_with_transactional_ddl(store, pipe, is_postgres, ending):
+def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, is_postgres, ending, monkeypatch):
+    monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
     store.sql("BEGIN")
     try:
-        with nullcontext() if is_postgres else pytest.raises(errors.TransactionTooLargeError):
-            store.sql("CREATE TABLE target AS SELECT * FROM source")
-            store.sql("INSERT INTO target SELECT * FROM target")
-            store.sql("SAVEPOINT twice")
-            store.sql("INSERT INTO target SELECT * FROM target")
-            assert rows_of(store, "SELECT * FROM target") == sorted(4 * SOURCE)
-            store.sql("ROLLBACK TO twice")
+        store.sql("CREATE TABLE target AS SELECT * FROM source")
+        store.sql("INSERT INTO target SELECT * FROM target")
+        store.sql("SAVEPOINT twice")
+        store.sql("INSERT INTO target SELECT * FROM target")
+        assert rows_of(store, "SELECT * FROM target") == sorted(4 * SOURCE)
+        store.sql("ROLLBACK TO twice")
     finally:
         store.sql(ending)
-    assert pipe.n_staged == 4 * N_ROWS * is_postgres
+    assert pipe.n_staged == 4 * N_ROWS
     assert pipe.lead_max < 3 * SMALL_ROWS
-    if is_postgres and ending == "COMMIT":
+    if ending == "COMMIT":
         assert rows_of(store, "SELECT * FROM target") == sorted(2 * SOURCE)
-    else:
+    elif is_postgres:
         assert "target" not in store.tables()
+    else:
+        assert rows_of(store, "SELECT * FROM target") == []
 
 
-def test_a_transaction_rewrites_the_table_that_it_reads(store, pipe, is_postgres, monkeypatch):
-    monkeypatch.setattr("crescando.transactions.dispatcher.LOCKED_ROWS_MAX", 2 * SMALL_ROWS)
+def test_a_transaction_loads_the_table_that_it_reads(store, pipe, monkeypatch):
+    monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
     store.sql("BEGIN")
     try:
-        with nullcontext() if is_postgres else pytest.raises(errors.TransactionTooLargeError):
-            store.sql(f"INSERT INTO source SELECT id + {N_ROWS}, word FROM source")
-            store.sql("SAVEPOINT doubled")
-            store.sql(f"INSERT INTO source SELECT id + {2 * N_ROWS}, word FROM source")
+        store.sql(f"INSERT INTO source SELECT id + {N_ROWS}, word FROM source")
+        store.sql("SAVEPOINT doubled")
+        store.sql(f"INSERT INTO source SELECT id + {2 * N_ROWS}, word FROM source")
     finally:
         store.sql("COMMIT")
-    n_copies = 4 if is_postgres else 1
-    assert pipe.n_staged == (n_copies - 1) * N_ROWS
-    assert rows_of(store, f"SELECT id % {N_ROWS}, word FROM source") == sorted(n_copies * SOURCE)
+    assert pipe.n_staged == 3 * N_ROWS
+    assert rows_of(store, f"SELECT id % {N_ROWS}, word FROM source") == sorted(4 * SOURCE)

@@ -71,6 +71,11 @@ class Branch(ABC):
         return {x: self._target.dictionaries[x] for x in self._assigned if x in self._target.dictionaries}
 
     @property
+    def copies_columns(self) -> bool:
+        """See `engine.preparing.Branch.copies_columns`."""
+        return bool(self._assigned and self.table.relatives)
+
+    @property
     def is_begun(self) -> bool:
         """Whether it has computed anything, and so may hold codes."""
         return bool(self._drafts)

@@ -35,7 +35,7 @@ def run_in_transaction(
 ) -> Answer | None:
     """Return the result of `execute`, or None if the query must read its tables through the transaction."""
     schemas, home = list(template.schemas.values()), transaction.home.unordered
-    basis = wait(transaction.begin_join([each.name for each in schemas]), run.left_s, what=_WHAT)
+    basis = wait(transaction.begin_join(schemas), run.left_s, what=_WHAT)
     if basis is None:
         return None
     snapshot, is_validated = basis

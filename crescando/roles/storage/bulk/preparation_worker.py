@@ -161,6 +161,8 @@ class PreparationJob:
         self._branch = engine.use_branches().open(self._waiting.pop(), self._check)
         if self._branch is not None and not self._keeps_rows:
             self._branch.measure_only()
+        elif self._branch is not None and self._branch.copies_columns:
+            self._needs_branch = self._grows_table = True
 
 
 def _exceeds(n_bytes: int, room: int | None) -> bool:

@@ -19,11 +19,13 @@ from typing import Any
 
 import msgspec
 
+from crescando.catalog.hidden import intended_name
 from crescando.engine.preparing import LongTable, Statement
 from crescando.engine.statement.shape import decode_parameters
 from crescando.protocol.branches import (
     LEASE_S,
     POLL_S,
+    WAIT_S,
     BranchReply,
     BranchRequest,
     EncodedStatement,
@@ -31,6 +33,7 @@ from crescando.protocol.branches import (
     PreparationProgress,
     Prepare,
     State,
+    Waiting,
 )
 from crescando.roles.storage.bulk.preparation_worker import EstimateJob, PreparationJob, PreparationWork
 from crescando.roles.storage.scheduler.decoding import DecodedShape
@@ -71,16 +74,24 @@ class Preparations:
     def __init__(self, shape_of: Callable[[bytes], DecodedShape | None]) -> None:
         self.long_tables: tuple[LongTable, ...] = ()
         self.is_active = False
-        """Whether it has any request, preparation or reply."""
+        """Whether it has any request, preparation, waiter or reply."""
         self._shape_of = shape_of
         self._preparations: dict[tuple[bytes, ProcessId], _Preparation] = {}
         self._estimates: list[EstimateJob] = []
+        self._waiters: dict[tuple[int, ProcessId], float] = {}
+        """Until when each client counts as waiting for a table."""
         self._work = PreparationWork()
         self._to_send: list[tuple[ProcessId, Any]] = []
 
     def on_message(self, peer: ProcessId, message: BranchRequest, delivered: int, now_s: float) -> None:
         """Handle a client's request."""
         self.is_active = True
+        if isinstance(message, Waiting):
+            if not message.is_holder and len(self._waiters) + len(message.tables) <= REQUESTS_MAX:
+                self._waiters.update(((table, peer), now_s + WAIT_S) for table in message.tables)
+            is_waiting = any(table in message.tables for table, _ in self._waiters)
+            self._to_send.append((peer, BranchReply(message.request, "ready", is_waiting=is_waiting)))
+            return
         if isinstance(message, Estimate):
             if len(self._estimates) < REQUESTS_MAX and (write := self._decoded(message.write)):
                 self._estimates.append(EstimateJob(peer, message.request, write))
@@ -159,13 +170,20 @@ class Preparations:
         return [each for each in reached if each.is_ended or (each.is_due and not each.is_waiting)]
 
     def progress(self, tables: Iterable[TableSchema]) -> tuple[PreparationProgress, ...]:
-        """Describe the preparations, in the order of their arrival."""
-        names = {each.id: each.name for each in tables}
-        return tuple(
+        """Describe the preparations, in the order of their arrival, and then the waits for transactions."""
+        by_id = {each.id: each for each in tables}
+        names = {key: intended_name(each) or each.name for key, each in by_id.items()}
+        waits = tuple(
+            PreparationProgress(f"{key} {x}".encode(), names[key], "write", 0.0, True, str(x), str(holder))
+            for key, x in self._waiters
+            if key in by_id and (holder := by_id[key].locked_by)
+        )
+        prepared = tuple(
             PreparationProgress(token, names[x.table], x.job.kind, x.job.share_done, x.is_waiting)
             for (token, _), x in self._preparations.items()
             if x.table in names and not x.is_ended
         )
+        return prepared + waits
 
     def has_work(self, executed: int) -> bool:
         """Return whether it needs a cycle, given the log position that the engine has reached."""
@@ -201,11 +219,13 @@ class Preparations:
             if now_s >= each.until_s:
                 self._end(client, each, delivered)
         to_send, self._to_send = self._to_send, []
-        self.is_active = bool(self._preparations or self._estimates or self._work.estimates)
+        self._waiters = {key: until_s for key, until_s in self._waiters.items() if now_s < until_s}
+        self.is_active = bool(self._preparations or self._estimates or self._work.estimates or self._waiters)
         return to_send
 
     @property
     def wake_at_s(self) -> float | None:
         """When a reply is due or a lease expires."""
         current = [each for each in self._preparations.values() if not each.is_ended]
-        return min((x.until_s if x.request is None else x.reply_at_s for x in current), default=None)
+        due = (each.until_s if each.request is None else each.reply_at_s for each in current)
+        return min((*due, *self._waiters.values()), default=None)

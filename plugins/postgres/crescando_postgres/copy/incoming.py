@@ -40,7 +40,7 @@ INSERT_ROWS_MAX, INSERT_BYTES_MAX = 2_048, 1 << 20
 """Outside a transaction, a larger COPY is a bulk load."""
 
 TRANSACTION_BYTES_MAX = 64 << 20
-"""The store's limit on the size of a commit. It bounds the rows that wait for the end of a COPY."""
+"""A COPY in a transaction inserts its rows whenever they have this size."""
 
 DISCARD_S = 0.5
 """How long the end of a failed COPY waits for its load to be aborted, which continues in any case."""
@@ -186,12 +186,6 @@ class CopyIn:
         self._held.append(rows)
         self.n_rows += len(rows)
         self._n_bytes += _stored_bytes(rows)
-        if self._transaction is not None and not self._is_private and self._n_bytes > TRANSACTION_BYTES_MAX:
-            raise PgError(
-                "54000",
-                f"a COPY inside a transaction can write at most {TRANSACTION_BYTES_MAX >> 20} MiB",
-                hint="COPY has no such limit with autocommit, or into a table that the transaction created.",
-            )
 
     def _prepare(self) -> None:
         if self._is_over or not self.n_rows:
@@ -201,7 +195,8 @@ class CopyIn:
         elif self._transaction is not None:
             if self._load is not None:
                 self._load.abort()
-            self._insert(self._transaction)
+            if self._held:
+                self._insert(self._transaction)
             self._locks.close()
         else:
             self._prepare_alone()
@@ -240,7 +235,7 @@ class CopyIn:
             implicit.rollback()
 
     def _insert(self, transaction: SerializableTransaction) -> None:
-        """Insert all rows in one statement, so that they may reference each other in any order."""
+        """Insert the held rows in one statement, so that they may reference each other in any order."""
         rows, table = pa.concat_tables(self._held), transaction.table(self._table.name)
         try:
             self._write(transaction, rows)
@@ -275,10 +270,20 @@ class CopyIn:
         if self._is_over:
             raise errors.ReadCancelledError("the COPY was cancelled")
 
+    @property
+    def _needs_all_rows(self) -> bool:
+        """Whether a row may reference a later one, which must then be inserted with it."""
+        return any(
+            each.table == self._table.name and each.key.is_enforced for each in self._table.referenced_by
+        )
+
     def _stage(self) -> None:
         if self._transaction is not None and self._load is None:
             staged = self._transaction.stage(self._table.name, self._names, check=self._check_running)
             if staged is None:
+                if self._n_bytes > TRANSACTION_BYTES_MAX and not self._needs_all_rows:
+                    self._insert(self._transaction)
+                    self._held, self._n_bytes = [], 0
                 return
             (self._load, self._part), self._is_private, self._may_join = staged, True, False
         if self._load is None or self._part is None:

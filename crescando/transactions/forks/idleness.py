@@ -1,0 +1,63 @@
+"""End a transaction that keeps fences while it is idle."""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from crescando._clock import time
+from crescando._threads import Future
+from crescando.errors import ClosedError, ConflictError
+from crescando.protocol.branches import BranchReply, Waiting
+
+if TYPE_CHECKING:
+    from crescando.transactions.workspace import Workspace
+
+TICK_S = 0.25
+
+UNWANTED_FACTOR = 60
+"""While nobody waits for it, a transaction can be idle for this multiple of `LockSettings.idle_s`."""
+
+
+class IdleWatch:
+    """Checks one transaction in the store's thread, until it ends. It does not keep it alive."""
+
+    def __init__(self, work: Workspace) -> None:
+        self._work, self._backend = weakref.ref(work), work.home.unordered.backend
+        self.active_s = time.monotonic()
+        self._backend.call_later(TICK_S, self._tick)
+
+    def _idle_s(self, work: Workspace) -> float:
+        is_waiting = work.locker is not None and work.locker.is_running
+        if work.is_busy or is_waiting or work.ending is not None or work.sender.is_reading:
+            self.active_s = time.monotonic()
+        return time.monotonic() - max(self.active_s, work.home.locking.active_s)
+
+    def _tick(self) -> None:
+        work = self._work()
+        if work is None or work.draft is None or work.draft.is_closed:
+            return
+        limit_s, idle_s, tables = work.home.locking.idle_s, self._idle_s(work), work.draft.fenced_ids()
+        with suppress(ClosedError):
+            if error := work.fatal or (work.locker and work.locker.error):
+                if work.ending is None:
+                    work.abort(error)
+            elif tables and 0 < UNWANTED_FACTOR * limit_s <= idle_s:
+                work.abort(_expired(f"{UNWANTED_FACTOR * limit_s:g} s after a large write"))
+            elif tables and 0 < limit_s <= idle_s:
+                for process in self._backend.responding_storages():
+                    asked = self._backend.ask(process, partial(Waiting, tables=tables, is_holder=True))
+                    asked.add_done_callback(self._on_reply)
+            self._backend.call_later(TICK_S, self._tick)
+
+    def _on_reply(self, reply: Future[BranchReply]) -> None:
+        work = self._work()
+        is_wanted = reply.exception() is None and reply.result().is_waiting
+        if work is not None and is_wanted and self._idle_s(work) >= (limit_s := work.home.locking.idle_s):
+            work.abort(_expired(f"{limit_s:g} s while another waited for its large write"))
+
+
+def _expired(how: str) -> ConflictError:
+    return ConflictError(f"the transaction was idle for {how}; run it again")

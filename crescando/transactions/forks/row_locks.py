@@ -1,0 +1,204 @@
+"""The row locks of a transaction's large writes, which are too many to list.
+
+Before another transaction of this client locks a row, it examines the row in the table and in the fork. If
+the large writes cover it, their transaction receives an ordinary lock first. Waits, deadlocks and NOWAIT then
+work as for any row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from itertools import groupby
+from operator import itemgetter
+
+from msgspec.structs import replace
+
+from crescando.catalog.constraints import Key, Unique
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import physical_rows
+from crescando.client.futures.waiting import Steps
+from crescando.engine.scalar.terms import compile_term
+from crescando.engine.statement.shape import Kind
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.layout import Name, Values, layout_of, projector
+from crescando.transactions.locks import Locker, LockTable
+from crescando.transactions.lookups import Found
+from crescando.transactions.overlay import are_same
+from crescando.transactions.passage import on_fork
+from crescando.transactions.reads import ReadSet
+from crescando.transactions.sender import Sender
+
+EXAMINED_MAX = 1 << 20
+"""How many names are remembered as examined."""
+
+RowTest = Callable[[Values], bool]
+
+
+class ForkLocks:
+    """The `locks.ImplicitLocks` of one table, which `holder` has fenced. Any thread may examine names.
+
+    Attributes
+    ----------
+    fork : int or None
+        The table's current fork.
+    """
+
+    def __init__(self, session: Dispatcher, holder: Locker, table: TableSchema) -> None:
+        self._session, self.holder, self._locks = session, holder, LockTable.of(session)
+        self._layout, self._table = layout_of(session, table), table.id
+        self.fork: int | None = None
+        self.examined: set[Name] = set()
+        self._granted: dict[Name, LockStrength | None] = {}
+        """The locks that the holder has received, with the strength that it had before."""
+        self._running: tuple[RowTest, LockStrength] | None = None
+        """The rows that the current statement may change."""
+        self._earlier: Collection[Locker] = ()
+        """The transactions that this statement lets finish, so that it causes no deadlock with them."""
+        self._updates: list[tuple[int, RowTest]] = []
+        """For each update, its fork and the rows that it has matched without changing them."""
+        self._fence_name: Name = table.id, (), ("fence",)
+
+    # Other transactions.
+
+    def examine(self, requester: Locker, names: Sequence[Name]) -> Steps[None]:
+        """See `ImplicitLocks.examine`."""
+        if len(self.examined) > EXAMINED_MAX:
+            self.examined = set()
+        examined = self.examined
+        covered = yield from self._covered(names, with_running=requester not in self._earlier)
+        with self._locks.mutex:
+            if examined is self.examined:  # Otherwise a statement has begun or ended.
+                examined.update(names)
+                for name, strength in covered.items():
+                    self._grant(name, strength)
+
+    def await_change(self, waiter: Locker, has_changed: Callable[[], bool]) -> Steps[None]:
+        """See `ImplicitLocks.await_change`."""
+        with self._locks.mutex:
+            if has_changed():
+                return
+            self._grant(self._fence_name, LockStrength.UPDATE)
+        yield from waiter.acquire(self._fence_name, LockStrength.KEY_SHARE)
+        waiter.weaken({self._fence_name: None})
+
+    def _grant(self, name: Name, strength: LockStrength) -> None:
+        before = self.holder.held.get(name)
+        if self.holder.receive(name, strength):
+            self._granted.setdefault(name, before)
+
+    # The holder.
+
+    def begin(self, write: Request) -> Steps[None]:
+        """Cover the rows that an update or delete matches, and wait for the transactions that hold any."""
+        strength = LockStrength.UPDATE if write.shape.kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+        with self._locks.mutex:
+            self._earlier = {each for name in self._foreign() for each in self._locks.holders[name]}
+            self._running, self.examined = (self._matches(write), strength), set()
+        while busy := (yield from self._busy(self._earlier)):
+            name, strength = min(busy.items(), key=repr)
+            before = self.holder.held.get(name)
+            yield from self.holder.acquire(name, strength)
+            self.holder.weaken({name: before})
+        self._earlier, self.examined = (), set()
+        while busy := (yield from self._busy(None)):
+            for name, strength in busy.items():
+                self._granted.setdefault(name, self.holder.held.get(name))
+                yield from self.holder.acquire(name, strength)
+
+    def note_update(self, update: Request) -> None:
+        """Keep covering the rows in which an update has assigned the values that they already had."""
+        indices, matches = self._layout.indices, self._matches(update)
+        terms = [
+            (indices[each.column], compile_term(each.term, indices, update.parameters))
+            for each in update.shape.assignments
+        ]
+        self._updates.append(
+            (update.shape.table, lambda row: matches(row) and all(row[at] == term(row) for at, term in terms))
+        )
+
+    def review(self, fork: int | None) -> Steps[None]:
+        """After a statement or a rollback, release the locks that the `fork` does not cover."""
+        self._updates = [each for each in self._updates if fork is not None and each[0] <= fork]
+        with self._locks.mutex:
+            self.fork, self._running, self._earlier, self.examined = fork, None, (), set()
+            granted = list(self._granted)
+        covered = yield from self._covered([each for each in granted if each[1]], with_running=False)
+        with self._locks.mutex:
+            ended = {
+                x: self._granted.pop(x) for x in granted if x not in covered and x not in self.holder.rows
+            }
+        self.holder.weaken(ended)
+
+    def _matches(self, write: Request) -> RowTest:
+        if write.shape.where is None:
+            return lambda _: True
+        test = compile_term(write.shape.where, self._layout.indices, write.parameters)
+        return lambda row: test(row) is True
+
+    def _foreign(self) -> list[Name]:
+        """Return the table's names that other transactions hold."""
+        with self._locks.mutex:
+            names = (each for each in self._locks.holders if each[0] == self._table and each[1])
+            return list(filter(self.holder.is_contended, names))
+
+    def _busy(self, among: Collection[Locker] | None) -> Steps[dict[Name, LockStrength]]:
+        """Return the covered names whose locks conflict with those of some other transactions, or of any."""
+        covered, busy = (yield from self._covered(self._foreign(), with_running=True)), {}
+        with self._locks.mutex:
+            for name, strength in covered.items():
+                if any(
+                    among is None or x in among for x in self._locks.blockers(self.holder, name, strength)
+                ):
+                    busy[name] = strength
+        return busy
+
+    # Comparison.
+
+    def _covered(self, names: Iterable[Name], *, with_running: bool) -> Steps[dict[Name, LockStrength]]:
+        """Return the strength with which the large writes lock some of these names."""
+        covered, running = {}, self._running if with_running else None
+        for ids, group in groupby(sorted(names, key=itemgetter(1)), itemgetter(1)):
+            key, listed = self._key_of(ids), list(dict.fromkeys(group))
+            stored, forked = yield from self._rows(key, [values for _, _, values in listed])
+            is_row = not isinstance(key, Unique) and set(key) == set(self._layout.identity)
+            for name in listed:
+                before, after = stored.get(name[2], []), forked.get(name[2], [])
+                if len(before) != len(after):
+                    covered[name] = LockStrength.UPDATE
+                elif is_row and after:
+                    if running is not None and running[0](after[0]):
+                        covered[name] = running[1]
+                    elif not are_same(before, after) or any(test(after[0]) for _, test in self._updates):
+                        covered[name] = self._layout.strength_of(before[0], after[0])
+        return covered
+
+    def _key_of(self, ids: Sequence[int]) -> Key:
+        """The inverse of `TableLayout.lock_namer`."""
+        schema = self._layout.schema
+        if ids[0] >= 0:
+            return tuple(schema.column_names[self._layout.indices[each]] for each in ids)
+        computed = schema.enforced_beyond_key[-1 - ids[0]]
+        assert isinstance(computed, Unique)
+        return computed
+
+    def _rows(self, key: Key, values: Sequence[Values]) -> Steps[tuple[Found, Found]]:
+        """Return the rows with some values of a key, in the table and in the fork."""
+        layout, sender = self._layout, Sender(self._session)
+        if key == layout.identity and not layout.key_indices:
+            read = layout.read(*layout.among_rows(values, sender.seed()))
+        else:
+            read = layout.read(
+                *layout.among(layout.parts_of(key), [*zip(*values, strict=True)], sender.seed())
+            )
+        read = replace(read, shape=replace(read.shape, names=0))  # Each fence is a new version.
+        requests = [read, read if (fork := self.fork) is None else on_fork(read, fork)]
+        project, found = projector(layout, layout.parts_of(key)), (Found(), Found())
+        with suppress(SchemaChanged):  # The holder has rolled back or committed.
+            outcomes = yield from ReadSet.run_unrecorded(sender, requests)
+            for rows, outcome in zip(found, outcomes, strict=True):
+                for row in physical_rows(outcome):
+                    rows.setdefault(project(row), []).append(row)
+        return found

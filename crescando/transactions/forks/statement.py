@@ -1,0 +1,278 @@
+"""Surround one large statement of a transaction, so that merges and loads run on its forks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from crescando._threads import Future
+from crescando.catalog.constraints import ForeignKey, Unique
+from crescando.client.alteration.validation import Rows, verify
+from crescando.client.execution.claims import may_have_applied
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import Locked, interruptibly
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
+from crescando.client.futures.workers import WorkerPool
+from crescando.engine.guard import unguarded
+from crescando.engine.statement.shape import Kind
+from crescando.errors import (
+    OUTDATED,
+    ConflictError,
+    CrescandoError,
+    ReadCancelledError,
+    RefusedError,
+    TableChangedError,
+)
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+from crescando.sql.clock import carried
+from crescando.transactions.deferral import ALL_ROWS
+from crescando.transactions.drafts.backend import DraftDispatcher, PrivateBackend
+from crescando.transactions.fences import NOTHING, everything, predicate_of
+from crescando.transactions.flights import TOO_LATE, without_frames
+from crescando.transactions.layout import layout_of
+from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.merging.effects import Footprint
+from crescando.transactions.merging.merge import LargeChange
+from crescando.transactions.versions import has_same_definition
+from crescando.transactions.workspace import Workspace
+
+T = TypeVar("T")
+
+Check = Callable[[], None]
+
+
+class ForkedChange(LargeChange):
+    """A `LargeChange` whose tables are those of a transaction. It is also their `PrivateTables`."""
+
+    def __init__(self, work: Workspace, table: TableSchema, timeout_s: float, check: Check) -> None:
+        self._work, self.forks = work, work.use_forks()
+        self._loaded: TableSchema | None = None
+        """The table of a load, without its deferred constraints."""
+        self._deferred: list[tuple[str, ForeignKey | Unique, bool]] = []
+        self._latest: tuple[object, object, object, Catalog] = None, None, None, {}
+        backend = PrivateBackend(work.home.unordered.backend, self.forks.draft, self._catalog)
+        super().__init__(DraftDispatcher(work.home, self, backend), table, timeout_s, check)
+        self.is_serializable = not work.mode.is_read_committed
+
+    def _catalog(self) -> Catalog:
+        """Return the private catalog with the hidden tables, among which are those of staged rows."""
+        draft = self.forks.draft
+        sources = self._work.home.backend.catalog(), draft.catalog.current(), self._loaded
+        if any(old is not new for old, new in zip(self._latest, sources, strict=False)):
+            hidden = {x: y for x, y in sources[0].items() if y.is_hidden and y.id not in draft.catalog.stored}
+            loaded = {} if self._loaded is None else {self._loaded.name: self._loaded}
+            self._latest = *sources, {**sources[1], **hidden, **loaded}
+        return self._latest[3]
+
+    def require_support(self, tables: Collection[TableSchema]) -> None:
+        """See `LargeChange.require_support`."""
+        if unknown := [each for each in tables if each.stable_id not in self.forks.supported]:
+            self.forks.draft.require_created(unknown)
+            super().require_support(unknown)
+            self.forks.supported.update(each.stable_id for each in unknown)
+
+    def forked(self, tables: Collection[TableSchema], *, may_give_up: bool) -> list[TableSchema]:
+        """Return forks of tables that the statement can write."""
+        self.require_support(tables)
+        self.forks.fork([each.name for each in tables], may_give_up=may_give_up)
+        forks = [self.forks.table(each.name) for each in tables]
+        if not all(map(has_same_definition, tables, forks)):
+            raise TableChangedError
+        return forks
+
+    def lock_rows(self, write: Request) -> None:
+        """Wait for the transactions that have locked rows of an update or delete, and stop later ones."""
+        assert write.schema is not None
+        if (locks := self.forks.row_locks(write.schema)) is not None:
+            interruptibly(locks.begin(write), flush=self.backend.flush)
+
+    def before_reading(self, tables: Iterable[TableSchema], *, may_give_up: bool) -> None:
+        """See `LargeChange.before_reading`."""
+        self.forks.leave_snapshot()
+        self.forks.draft.require_created(read := list(tables))
+        if written := [each for each in read if self.forks.is_written(each.name)]:
+            self.forked(written, may_give_up=may_give_up)
+        for each in (each for each in read if each.followed and self.is_serializable):
+            overlay = self._work.overlay_of(each)  # No fence stops a follower.
+            self.wait(overlay.reads.record_table(overlay.layout))
+            overlay.is_used = True
+
+    @contextmanager
+    def fencing(self, footprint: Footprint, *, may_give_up: bool) -> Iterator[Locked]:
+        """See `LargeChange.fencing`."""
+        forks, fences = self.forks, footprint.fences()
+        forks.leave_snapshot()
+        for name in fences:
+            mode = LockMode.ROW_EXCLUSIVE if name in footprint.effects else LockMode.LOCKED_ROWS
+            if not has_same_definition(
+                footprint.catalog[name], forks.hold(name, mode, may_give_up=may_give_up)
+            ):
+                raise RefusedError(OUTDATED)
+        written = [footprint.catalog[x] for x in fences if x in footprint.effects or forks.is_written(x)]
+        self.forked(written, may_give_up=may_give_up)
+        for name, effects in footprint.effects.items():
+            table, fence = forks.table(name), fences[name]
+            assigned = (table.column(each).id for each in effects.assigned)
+            fences[name] = replace(fence, columns=tuple(sorted({*fence.columns, *assigned})))
+            if effects.assigned or effects.deletes:
+                rows = layout_of(self.session, table).delete(*predicate_of(effects.rows))
+                kind = Kind.DELETE if effects.deletes or footprint.moves_rows(name) else Kind.UPDATE
+                self.lock_rows(replace(rows, shape=replace(rows.shape, kind=kind)))
+        forks.protect(fences, is_lasting=self.is_serializable)
+        yield {name: forks.table(name) for name in fences}
+
+    def begin_load(self, table: TableSchema, *, matches_rows: bool, may_give_up: bool) -> TableSchema:
+        """Return the fork for a load through `dispatcher`. It `matches_rows` unless duplicates fail it."""
+        (fork,) = self.forked([table], may_give_up=may_give_up)
+        if matches_rows and self.is_serializable:
+            self.forks.protect({fork.name: replace(everything(fork), admits_inserts=True)}, is_lasting=True)
+        keys = [each for each in fork.established if isinstance(each, ForeignKey | Unique)]
+        if deferred := [each for each in keys if self.defers(fork, each)]:
+            kept = tuple(each for each in fork.constraints if each not in deferred)
+            references = tuple(x for x in fork.referenced_by if x.table != fork.name or x.key not in deferred)
+            fork = self._loaded = replace(fork, constraints=kept, referenced_by=references)
+        return fork
+
+    def load_locks(self) -> LoadLocks:
+        """Return the row locks for that load."""
+        return LoadLocks(self.dispatcher, self.check, self._work.locker)
+
+    # `PrivateTables`.
+
+    def lock(self, tables: Iterable[TableSchema]) -> Locked:
+        """Fence tables for the validation of a load."""
+        forks, fences = self.forks, {each.name: each.fence or everything(each) for each in tables}
+        with self.waiting():
+            for name in sorted(fences):
+                forks.hold(name, LockMode.LOCKED_ROWS, may_give_up=False)
+            forks.fork(filter(forks.is_written, fences), may_give_up=False)
+            forks.protect(fences, is_lasting=False)
+        forks.draft.require_created(map(forks.table, fences))
+        return {name: self._catalog()[name] for name in fences}
+
+    def unlock(self) -> None:
+        """Do nothing: the fences last until the statement ends."""
+
+    def require_stored(self, name: str) -> None:
+        """Do nothing: fenced tables have no buffered writes."""
+
+    # Deferred constraints.
+
+    def defers(self, table: TableSchema, key: ForeignKey | Unique, *, is_gained: bool = True) -> bool:
+        """See `LargeChange.defers`. The commit verifies all rows, so that needs a key that they satisfied."""
+        if isinstance(key, ForeignKey) and not key.is_valid:
+            return False
+        if is_deferred := self._work.enforcement.is_deferred(table, key):
+            self._deferred.append((table.name, key, is_gained))
+        return is_deferred
+
+    def verify_all_rows(self, name: str, key: ForeignKey | Unique) -> None:
+        """Raise `ConstraintError` unless a table satisfies a deferred key."""
+        names = {name, key.table} & self._catalog().keys() if isinstance(key, ForeignKey) else {name}
+        # Other sessions keep the key satisfied in the forks too, so the fences only exclude further forks.
+        held = self.lock(replace(self.forks.table(x), fence=NOTHING) for x in names)
+        with self.pin(held) as pinned:
+            rows = {x: Rows(self, pinned, each, each) for x, each in held.items()}
+            verify(rows[name], key, rows.get(key.table) if isinstance(key, ForeignKey) else None)
+
+    # The end.
+
+    def mark_sent(self) -> None:
+        """Raise if the statement has been cancelled. Afterwards, a cancellation aborts the transaction."""
+        self.forks.is_writing = True
+        self.check()
+
+    def submit(self, request: Request) -> Pending:
+        """See `SchemaChange.submit`."""
+        self.mark_sent()
+        sent = super().submit(request)
+        self.forks.is_writing = self._is_submitted = may_have_applied(sent.exception())
+        return sent
+
+    def end(self, error: BaseException | None) -> None:
+        """Complete the statement, which has failed with `error` unless that is None."""
+        work = self._work
+        if isinstance(error, ConflictError):
+            work.abort(without_frames(error))
+        elif error is not None and self.forks.is_writing and may_have_applied(error):
+            work.abort(RefusedError(TOO_LATE))
+        for name, key, is_gained in self._deferred if error is None else ():
+            work.enforcement.deferred.add(name, key, {ALL_ROWS: is_gained})
+        try:
+            self.forks.end_statement()
+            if work.needs_snapshot and not self.forks.draft.is_closed:
+                wait(
+                    work.take_snapshot(),
+                    work.home.timeout_s,
+                    what="the transaction",
+                    flush=self.backend.flush,
+                )
+        except BaseException as failure:
+            is_conflict = isinstance(failure, ConflictError)
+            work.abort(
+                ConflictError(str(failure) if is_conflict else f"{failure}; run the transaction again")
+            )
+            raise
+        finally:
+            self.dispatcher.draft = None  # Without the cycle, an abandoned transaction ends at once.
+            del self._work
+
+
+@contextmanager
+def forked_change(
+    work: Workspace, table: TableSchema, timeout_s: float, check: Check
+) -> Iterator[ForkedChange]:
+    """Run a statement in a ``with`` block. The caller keeps the transaction's other statements waiting."""
+
+    def check_all() -> None:
+        check()
+        work.sender.check_running()
+        change.forks.draft.check_open()
+
+    change = ForkedChange(work, table, timeout_s, check_all)
+    change.forks.is_writing = False
+    try:
+        with change.waiting():
+            yield change
+    except BaseException as error:
+        with suppress(CrescandoError):
+            unguarded(change.end, error)
+        raise
+    else:
+        unguarded(change.end, None)
+    finally:
+        change.check = check
+
+
+def in_worker(work: Workspace, table: TableSchema, action: Callable[[ForkedChange], T]) -> Steps[T]:
+    """Run a statement for steps, which must not block. Later statements wait even if it is cancelled."""
+    done, is_cancelled = Future[T](), False
+
+    def check() -> None:
+        if is_cancelled:
+            raise ReadCancelledError("the statement was cancelled and had no effect")
+
+    def run() -> T:
+        with forked_change(work, table, TIMEOUT_S_MAX - 1, check) as change:
+            return action(change)
+
+    forks = work.use_forks()
+    forks.is_writing = False
+    try:
+        work.busy = done
+        WorkerPool(1, "crescando-fork", is_daemon=True).submit(done, carried(run))
+        yield done
+    except BaseException:
+        is_cancelled = True
+        done.cancel()
+        if forks.is_writing:
+            work.fatal = work.fatal or RefusedError(TOO_LATE)
+        raise
+    work.busy = None
+    return done.result()

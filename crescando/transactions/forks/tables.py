@@ -1,0 +1,243 @@
+"""The forks and fences of one transaction. Most methods block.
+
+Invariants:
+
+- A table that other sessions can write is *shared*. The transaction fences it before it forks it.
+- No other session changes a row that differs between a table and one of its forks.
+- The commit cannot validate a read of a fork that has changed since. Before a fork changes, such reads are
+  therefore validated, and added to the fence.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from msgspec.structs import replace
+
+from crescando.catalog.constraints import ForeignKey
+from crescando.client.execution.locks import interruptibly, pauses, result_steps
+from crescando.client.futures.waiting import Steps, wait
+from crescando.errors import RefusedError, TableChangedError, is_contention
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.schema import Fence, TableSchema
+from crescando.transactions.drafts.draft import Draft
+from crescando.transactions.fences import NOTHING, everything, fence_for, united
+from crescando.transactions.forks.idleness import IdleWatch
+from crescando.transactions.forks.row_locks import ForkLocks
+from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.merging.errors import BusyTableError
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.versions import bound_to, has_same_definition
+
+if TYPE_CHECKING:
+    from crescando.transactions.workspace import Workspace
+
+T = TypeVar("T")
+
+
+class ForkedTables:
+    """The tables that a transaction holds for its large writes.
+
+    Attributes
+    ----------
+    is_writing : bool
+        Whether the current statement has sent its write, so that only a rollback can undo it.
+    supported : set of int
+        The `stable_id` of the tables that storage is known to be able to fork.
+    """
+
+    def __init__(self, work: Workspace, draft: Draft) -> None:
+        self._work: Workspace = weakref.proxy(work)
+        self.draft, self.watch = draft, IdleWatch(work)
+        self.is_writing = False
+        self.supported: set[int] = set()
+        self._lasting: dict[int, Fence] = {}
+        self._passing: dict[int, Fence] = {}
+        """The fences of the current statement."""
+        self._row_locks: dict[int, ForkLocks] = {}
+
+    def current(self, table: TableSchema) -> TableSchema:
+        """Return what has taken the place of a table since a statement was planned. It does not block."""
+        own = self.draft.catalog.current().get(table.name)
+        if own is None or own is table:
+            return table
+        is_replaced = own.id in self.draft.catalog.stored or table.origin >= 0
+        return own if is_replaced and has_same_definition(table, own) else table
+
+    def redirected(self, request: Request) -> Request:
+        """Return a request for the `current` table."""
+        assert request.schema is not None
+        table = self.current(request.schema)
+        return request if table is request.schema else replace(bound_to(request, table), schema=table)
+
+    def table(self, name: str) -> TableSchema:
+        """Return the transaction's definition of a table."""
+        if (found := self.draft.catalog.current().get(name)) is None:
+            raise TableChangedError
+        return found
+
+    def is_written(self, name: str) -> bool:
+        """Return whether a table has buffered writes."""
+        return name in self._work.overlays and bool(self._work.overlays[name].log)
+
+    # Fences.
+
+    def hold(self, name: str, mode: LockMode, *, may_give_up: bool) -> TableSchema:
+        """Lock a table in the catalog; a shared one with a fence that protects nothing yet."""
+        work, draft, waits = self._work, self.draft, pauses(self._work.home)
+        while (table := self.table(name)).shared_id not in draft.catalog.stored:
+            try:
+                if table.namespace.is_temporary:
+                    draft.lock([table])
+                elif table.locked_by:
+                    self._await_holder(table, may_give_up=may_give_up)
+                else:
+                    self.leave_snapshot()
+                    interruptibly(work.await_table(table, mode))
+                    draft.set_fences({table.id: NOTHING}, [table])
+                    self._begin_sharing(draft.catalog.stored[table.id])
+            except (RefusedError, SchemaChanged) as error:
+                if isinstance(error, RefusedError) and not is_contention(error):
+                    raise
+                interruptibly(result_steps(next(waits)))
+                interruptibly(result_steps(work.backend.refresh_catalog()))
+        return table
+
+    def _await_holder(self, table: TableSchema, *, may_give_up: bool) -> None:
+        catalog = interruptibly(result_steps(self._work.backend.refresh_catalog()))
+        if catalog.get(table.name) != table:
+            return
+        if may_give_up and (self._work.locker is None or not table.stops_transactions):
+            raise BusyTableError
+        interruptibly(self._work.table_locks.await_writable(table))
+
+    def _begin_sharing(self, table: TableSchema) -> None:
+        work = self._work
+        # The session's other writes may now wait for the transaction, which must not queue behind them.
+        work.home = work.sender.home = work.home.unordered
+        work.table_locks.has_fences = True
+        if work.locker is not None:
+            self._row_locks[table.id] = locks = ForkLocks(work.home, work.locker, table)
+            work.locker.set_implicit(table.id, locks)
+
+    def leave_snapshot(self) -> None:
+        """Read the latest state until the statement ends. A new snapshot then includes its writes."""
+        work = self._work
+        if work.sender.snapshot is not None:
+            for each in work.overlays.values():
+                self._wait(each.reads.compute_digests())
+            work.sender.release_snapshot()
+            work.needs_snapshot = True
+
+    def protect(self, fences: Mapping[str, Fence], *, is_lasting: bool) -> None:
+        """Extend the fences of held tables, for the statement or for the transaction."""
+        self._extend(fences, self._lasting if is_lasting else self._passing)
+        self._set_fences()
+
+    def _extend(self, fences: Mapping[str, Fence], known: dict[int, Fence]) -> None:
+        for name, fence in fences.items():
+            if (key := self.table(name).shared_id) in self.draft.fenced_ids():
+                known[key] = united([known.get(key, NOTHING), fence])
+
+    def _set_fences(self) -> None:
+        parts = self._lasting, self._passing
+        fences = {key: united([each.get(key, NOTHING) for each in parts]) for key in self.draft.fenced_ids()}
+        self.draft.set_fences(fences)
+
+    def row_locks(self, table: TableSchema) -> ForkLocks | None:
+        """Return the locks of a shared table's rows, if the transaction takes any."""
+        return self._row_locks.get(table.shared_id) if table.shared_id in self.draft.fenced_ids() else None
+
+    # Forks.
+
+    def fork(self, names: Iterable[str], *, may_give_up: bool) -> None:
+        """Give tables forks that include their buffered writes, and that no savepoint needs."""
+        names, overlays, passing = self._with_dependents(names), self._work.overlays, dict(self._passing)
+        for name in names:
+            self.hold(name, LockMode.ROW_EXCLUSIVE, may_give_up=may_give_up)
+        shared = [x for x in names if self.table(x).shared_id in self.draft.fenced_ids()]
+        if shared:
+            self.leave_snapshot()
+        # The commit can still validate the reads of a table itself.
+        used = [x for x in shared if x in overlays and (overlays[x].log or self.table(x).origin >= 0)]
+        stopped = {x: everything(self.table(x)) for x in used if overlays[x].log or overlays[x].has_probes}
+        self._extend(stopped, self._passing)
+        self._retire([overlays[name] for name in used])
+        for index, name in enumerate(names):
+            overlay = overlays.get(name)
+            try:
+                self.draft.settle(name)
+            except BaseException:
+                # The remaining writes depend on lookups that have been discarded.
+                self._extend({x: stopped[x] for x in names[:index] if x in stopped}, self._lasting)
+                raise
+            if (locks := self.row_locks(self.table(name))) is not None:
+                locks.fork, locks.examined = self.table(name).id, set()
+            if overlay is not None:
+                overlay.forget_locks()
+        self._passing = passing
+        self._set_fences()
+
+    def _with_dependents(self, names: Iterable[str]) -> list[str]:
+        """Add the tables whose buffered writes may depend on keys that were looked up in these forks."""
+        found = list(dict.fromkeys(names))
+        for table in map(self.table, found):
+            if table.origin >= 0:
+                related = [each.table for each in table.enforced if isinstance(each, ForeignKey)]
+                related += [each.table for each in table.referenced_by]
+                found += [x for x in dict.fromkeys(related) if x not in found and self.is_written(x)]
+        return sorted(found)
+
+    def _retire(self, overlays: Collection[Overlay]) -> None:
+        """Validate the reads of some tables, after fencing those of forks."""
+        admits_inserts = self._work.mode.is_read_committed
+        for each in (each for each in overlays if each.layout.schema.origin >= 0):
+            fences = [fence_for(read, admits_inserts=admits_inserts) for read in each.dependencies()]
+            self._extend({each.layout.schema.name: united(fences)}, self._lasting)
+        self._set_fences()
+        self._wait(self.draft.rows.validate(overlays))
+
+    def before_rollback(self, kept: Collection[int]) -> dict[int, TableSchema]:
+        """Prepare to discard the forks but those that are `kept`; return the tables that must stay fenced.
+
+        A rollback to a savepoint does not exempt reads from validation, except under READ COMMITTED.
+        """
+        work, fenced = self._work, self.draft.fenced_ids()
+        if fenced:
+            self.leave_snapshot()
+        if work.mode.is_read_committed:
+            return {}
+        self._retire(
+            [
+                x
+                for x in work.overlays.values()
+                if x.layout.schema.origin >= 0 and x.layout.schema.id not in kept
+            ]
+        )
+        return {key: self.draft.unfenced[key] for key in self._lasting if key in self.draft.catalog.stored}
+
+    def end_statement(self) -> None:
+        """Release what only the statement has needed, or what a rollback has undone."""
+        draft = self.draft
+        if draft.is_closed or draft.error is not None:
+            return
+        self._passing = {}
+        self._lasting = {
+            x: y for x, y in self._lasting.items() if x in draft.catalog.stored and not y.is_empty
+        }
+        draft.release_unused(self._lasting)
+        self._set_fences()
+        forks = {each.origin: each.id for each in draft.catalog.current().values() if each.origin >= 0}
+        for key, locks in list(self._row_locks.items()):
+            if key not in draft.catalog.stored:
+                locks.holder.set_implicit(key, None)
+                del self._row_locks[key]
+            with suppress(SchemaChanged):
+                self._wait(locks.review(forks.get(key)))
+
+    def _wait(self, steps: Steps[T]) -> T:
+        home = self._work.home
+        return wait(steps, home.timeout_s, what="the transaction", flush=home.backend.flush)

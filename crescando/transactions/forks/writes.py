@@ -1,0 +1,143 @@
+"""Execute a transaction's large requests on its forks. The functions block."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+
+from crescando.client.alteration.copies import begin_insertion
+from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
+from crescando.client.data.intake import TypedRows
+from crescando.client.execution.batches import rows_of
+from crescando.client.execution.preparation import Preparation
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
+from crescando.errors import (
+    ConflictError,
+    ConstraintError,
+    LoadConflictError,
+    MemoryFullError,
+    RowsRejectedError,
+)
+from crescando.protocol.commits import require_writable
+from crescando.protocol.requests import Request, WriteOutcome
+from crescando.schema import TableSchema
+from crescando.transactions.commit import position_of
+from crescando.transactions.fences import everything, fence_for
+from crescando.transactions.forks.statement import ForkedChange
+from crescando.transactions.guarded import guarded_write
+from crescando.transactions.infallible import may_reject
+from crescando.transactions.layout import coalesced, layout_of
+from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.merging.requests import merge_request
+from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
+from crescando.types import FULL_RING, Position
+
+
+def write_large(
+    change: ForkedChange, parts: Sequence[Sequence[Request]], *, skips_duplicates: bool, may_give_up: bool
+) -> list[WriteOutcome]:
+    """Execute one update or delete, or inserts; return the outcome of each part.
+
+    Raises `UnmergeableError` if the statement needs the small path.
+    """
+    write = parts[0][0]
+    assert write.schema is not None
+    require_writable(write.schema)
+    if write.shape.columns:
+        inserts = [each for writes in parts for each in writes]
+        first = _load(change, inserts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
+        return [first, *(WriteOutcome(first.position, ()) for _ in parts[1:])]
+    if not (write.shape.returning or layout_of(change.session, write.schema).changes_keys(write.shape)):
+        return [_in_storage(change, write, may_give_up=may_give_up)]
+    try:
+        return [merge_request(change, write, has_alternative=may_give_up)]
+    except MemoryFullError:
+        if write.shape.kind is Kind.DELETE:  # The small path needs no room for staged rows.
+            raise UnmergeableError from None
+        raise
+
+
+def _in_storage(change: ForkedChange, write: Request, *, may_give_up: bool) -> WriteOutcome:
+    """Execute a write that depends only on each row's own values."""
+    assert write.schema is not None
+    (fork,) = change.forked([write.schema], may_give_up=may_give_up)
+    write, layout = change.forks.redirected(write), layout_of(change.session, fork)
+    change.lock_rows(write)
+    if change.is_serializable:
+        change.forks.protect({fork.name: fence_for(write, admits_inserts=False)}, is_lasting=True)
+    can_fail = may_reject(change.session, write) or not satisfies_checks(layout, write)
+    guard = UpdateGuard(layout, write) if can_fail else None
+    commit = guarded_write([] if guard is None else [guard.guard], [write])
+    with closing(Preparation(change.dispatcher)) as preparation:
+        while True:
+            change.wait(preparation.steps([write], commit, None, change.check))
+            sent = change.submit(commit)
+            if guard is None or not isinstance(sent.exception(), ConflictError):
+                break
+            change.wait(guard.raise_cause(change.dispatcher))
+    outcome = WriteOutcome(position_of(sent), sent.result().counts)
+    if write.shape.assignments and (locks := change.forks.row_locks(fork)) is not None:
+        locks.note_update(write)
+    return outcome
+
+
+def _load(
+    change: ForkedChange, inserts: Sequence[Request], *, skips_duplicates: bool, may_give_up: bool
+) -> WriteOutcome:
+    table, shape = inserts[0].schema, inserts[0].shape
+    assert table is not None
+    write: LoadWriteName = "upsert" if shape.kind is Kind.UPSERT else "insert"
+    rule: LoadRuleName = "keep" if skips_duplicates and write == "insert" else "fail"
+    omits_required = any(not x.nullable and x.id not in shape.columns for x in table.columns)
+    if write == "upsert" and (omits_required or table.referenced_by):
+        raise UnmergeableError  # A load rejects single rows, and runs no referential actions.
+    fork = change.begin_load(table, matches_rows=(write, rule) != ("insert", "fail"), may_give_up=may_give_up)
+    by_id = {each.id: each for each in fork.columns}
+    definitions = tuple(by_id[each] for each in shape.columns)
+    names, n_rows = [each.name for each in definitions], sum(map(rows_of, inserts))
+    load, part = begin_insertion(change.dispatcher, fork, names, change.left_s, write=write, rule=rule)
+    with load, part, closing(change.load_locks()) as locks:
+        locks.watch(part)
+        for each in inserts if n_rows > len(inserts) else coalesced(list(inserts)):
+            change.check()
+            columns = tuple(each.parameters)[: len(definitions)]
+            part._write_converted(TypedRows(rows_of(each), definitions, columns), change.left_s)
+        receipt = part.finish(change.left_s)
+        locks.lock_rows()
+        change.mark_sent()
+        try:
+            done = load.commit([receipt], change.left_s)
+        except LoadConflictError as error:
+            raise duplicate_key(table, error) from None
+    return WriteOutcome(Position(done.position), (Count(FULL_RING, n_rows - done.kept, 0),))
+
+
+def duplicate_key(table: TableSchema, conflict: LoadConflictError) -> RowsRejectedError:
+    """Return the error that the small path raises in place of a load's."""
+    key = conflict.keys[0] if conflict.keys else ()
+    if table.is_constrained:
+        return ConstraintError(
+            "unique", table.name, table.key_name, table.declared_key, key, "already exists"
+        )
+    error = rows_rejected(table, None, 0, conflict.n_conflicts, key, Cause.DUPLICATE_KEY.message)
+    error.applied = "no"
+    return error
+
+
+def truncate_large(change: ForkedChange, tables: Sequence[TableSchema]) -> None:
+    """Empty tables, and keep other sessions from inserting rows."""
+    for table in tables:
+        require_writable(table)
+    forks = change.forked(tables, may_give_up=False)
+    deletes = [layout_of(change.session, each).delete(None, ()) for each in forks]
+    for each in deletes:
+        change.lock_rows(each)
+    change.forks.protect({each.name: everything(each) for each in forks}, is_lasting=True)
+    with ExitStack() as stack:
+        for each in deletes:
+            preparation = stack.enter_context(closing(Preparation(change.dispatcher)))
+            change.wait(preparation.steps([each], each, None, change.check))
+        position_of(change.submit(guarded_write((), deletes)))

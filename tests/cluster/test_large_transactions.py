@@ -1,0 +1,331 @@
+"""Transactions with large writes run on forks, beside other sessions and with real thresholds."""
+
+import gc
+import shutil
+from concurrent.futures import ThreadPoolExecutor, wait
+from random import Random
+
+import pytest
+
+import crescando
+from crescando import col
+from crescando.cli.elastic import _format_statements
+from crescando.errors import (
+    ConflictError,
+    ConstraintError,
+    DeadlockError,
+    LockNotAvailableError,
+    MemoryFullError,
+    RowsRejectedError,
+)
+from crescando.roles.limits import StorageLimits
+from crescando.spec import ClusterSpec
+from crescando.transactions import passage, write_paths
+from crescando.transactions.forks import idleness
+from tests.cluster.test_large_writes import eventually, statements
+from tests.cluster.test_merges import JOINED, filled, is_tidy, one
+from tests.scale import quick_cases, scaled
+
+pytestmark = pytest.mark.real_thresholds
+
+N_ROWS = 4 * write_paths.LARGE_ROWS
+HALF = N_ROWS // 2
+ODD = "UPDATE t SET n = n + 10 WHERE kind = 1"
+
+both_modes = pytest.mark.parametrize("locks", [False, True], ids=["serializable", "read committed"])
+
+
+@pytest.fixture(params=[(1, 1), (3, 2)], ids=["one", "three"])
+def store(request):
+    with crescando.open(spec=ClusterSpec(storages=request.param[0], replication=request.param[1])) as opened:
+        yield filled(opened, N_ROWS)
+        eventually(lambda: is_tidy(opened))
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(4) as opened:
+        yield opened
+
+
+def total(reader):
+    return one(reader, "SELECT sum(n) FROM t")[0]
+
+
+def has_fork(store):
+    return bool(store._dispatcher.backend.refresh_catalog().result()["t"].fence.forks)
+
+
+def is_waiting(future):
+    return bool(wait([future], 0.3).not_done)
+
+
+@quick_cases(every=3)
+@both_modes
+@pytest.mark.parametrize("statement", [ODD, JOINED])
+def test_only_the_transaction_sees_its_rows(store, locks, statement):
+    other = store.session("other")
+    with store.begin(locks=locks) as tx:
+        table = tx.table("t")
+        assert table.count(col("n") == 10) == 0
+        assert tx.sql(statement).affected == HALF
+        assert has_fork(other)
+        table.update(col("id") == 1, {"n": 0})
+        assert table.count(col("n") == 10) == HALF - 1
+        assert one(tx, "SELECT count(*) FROM t JOIN bonus USING (n)") == (HALF - 1,)
+        assert total(other) == 0
+    assert total(other) == 10 * (HALF - 1)
+
+
+@both_modes
+def test_only_conflicting_writes_wait(store, pool, locks):
+    other = store.session("other")
+    with store.begin(locks=locks) as tx:
+        tx.sql(ODD)
+        other.sql("UPDATE t SET n = 1 WHERE id = 0")
+        other.sql("INSERT INTO t (id, kind, n) VALUES (-2, 0, 2)")
+        with other.begin() as short:
+            short.sql("DELETE FROM t WHERE id = 2")
+        doubling = pool.submit(other.sql, "UPDATE t SET n = 2 * n WHERE id = 1")
+        assert is_waiting(doubling)
+        eventually(lambda: "waits for a transaction of" in _format_statements(statements(store)))
+    doubling.result()
+    assert one(store, "SELECT count(*), sum(n) FROM t") == (N_ROWS, 10 * HALF + 13)
+
+
+def test_read_committed_does_not_reach_later_rows(store):
+    other = store.session("other")
+    with store.begin(locks=True) as tx:
+        tx.sql("DELETE FROM t WHERE kind = 1")
+        other.sql("INSERT INTO t (id, kind) VALUES (-1, 1)")
+        other.sql("UPDATE t SET kind = 1 WHERE id = 0")
+        assert one(tx, "SELECT count(*) FROM t WHERE kind = 1") == (2,)
+    assert sorted(store.sql("SELECT id FROM t WHERE kind = 1").rows()) == [(-1,), (0,)]
+
+
+def test_serializable_detects_write_skew(store):
+    tx = store.begin()
+    assert one(tx, "SELECT n FROM bonus") == (10,)
+    tx.sql(ODD)
+    with store.session("other").begin() as skewed:
+        skewed.sql("UPDATE bonus SET n = ?", (total(skewed),))
+    with pytest.raises(ConflictError):
+        tx.commit()
+    assert total(store) == 0
+
+
+def test_changed_rows_are_locked_until_a_rollback_to_a_savepoint(store):
+    with store.begin(locks=True) as tx, store.subsession().begin(locks=True) as other:
+        tx.sql("SAVEPOINT before")
+        tx.sql(ODD)
+        assert other.sql("SELECT id FROM t WHERE id < 2 FOR UPDATE SKIP LOCKED").rows() == [(0,)]
+        with pytest.raises(LockNotAvailableError):
+            other.sql("SELECT id FROM t WHERE id = 3 FOR UPDATE NOWAIT")
+        tx.sql("ROLLBACK TO before")
+        assert other.sql("SELECT id FROM t WHERE id = 3 FOR UPDATE NOWAIT").rows() == [(3,)]
+    assert total(store) == 0
+
+
+def test_a_deadlock_with_a_large_write_is_detected(store, pool):
+    with store.begin(locks=True) as tx:
+        other = store.subsession().begin(locks=True)
+        other.sql("UPDATE bonus SET n = 0")
+        tx.sql(ODD)
+        blocked = pool.submit(tx.sql, "UPDATE bonus SET n = 1")
+        assert is_waiting(blocked)
+        with pytest.raises(DeadlockError):
+            other.sql("UPDATE t SET n = 0 WHERE id = 1")
+        other.rollback()
+        blocked.result()
+    assert total(store) == 10 * HALF
+
+
+@quick_cases(every=3)
+@both_modes
+@pytest.mark.parametrize(
+    "statement", ["INSERT INTO child VALUES (1)", "INSERT INTO t (id, name) VALUES (-1, 'x0')"]
+)
+def test_other_clients_cannot_break_a_constraint(store, pool, locks, statement):
+    store.sql("CREATE TABLE child (of BIGINT REFERENCES t (id))")
+    store.sql("ALTER TABLE t ADD UNIQUE (name)")
+    with store.begin(locks=locks) as tx:
+        tx.sql("DELETE FROM t WHERE kind = 1")
+        tx.sql("UPDATE t SET name = 'x' || name")
+        violating = pool.submit(store.session("other").sql, statement)
+        assert is_waiting(violating)
+    assert isinstance(violating.exception(), ConstraintError)
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "DELETE FROM t WHERE id = 1",
+        "UPDATE t SET visits = 1",
+        "ALTER TABLE t ADD COLUMN more INT",
+        "ALTER TABLE t DROP COLUMN name",
+        "ALTER TABLE t ADD CHECK (n >= 0)",
+    ],
+)
+def test_an_idle_transaction_ends_when_another_waits(store, statement):
+    store.locking.idle_s = 0.5
+    tx = store.begin()
+    tx.sql(ODD)
+    store.session("other").sql(statement)
+    with pytest.raises(ConflictError, match="another waited"):
+        tx.commit()
+    assert total(store) == 0
+
+
+@quick_cases(every=2)
+@pytest.mark.parametrize("ending", ["idle", "closed", "forgotten"])
+def test_an_abandoned_transaction_frees_its_fork(store, monkeypatch, ending):
+    session = store.session("abandoned")
+    tx = session.begin()
+    tx.sql(ODD)
+    assert has_fork(store)
+    if ending == "idle":
+        monkeypatch.setattr(idleness, "UNWANTED_FACTOR", 0.01)
+    elif ending == "closed":
+        session.close()
+    else:
+        del tx
+        gc.collect()
+    eventually(lambda: is_tidy(store))
+    assert total(store) == 0
+
+
+@both_modes
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE t SET name = repeat(name, 1000)",
+        "INSERT INTO t (id, name) SELECT -1 - id, repeat(name, 1000) FROM t",
+    ],
+)
+def test_a_statement_that_outgrows_memory_fails_alone(locks, statement):
+    with crescando.open(spec=ClusterSpec(storage=StorageLimits(memory_bytes=48 << 20))) as store:
+        with filled(store, N_ROWS).begin(locks=locks) as tx:
+            tx.sql(ODD)
+            tx.sql("SAVEPOINT fitting")
+            with pytest.raises(MemoryFullError):
+                tx.sql(statement)
+            store.session("other").sql("INSERT INTO bonus VALUES (2, 2)")
+            tx.sql("ROLLBACK TO fitting")
+            tx.sql(ODD)
+        assert one(store, "SELECT sum(n), max(length(name)) FROM t") == (20 * HALF, 5)
+
+
+@quick_cases(every=3)
+@both_modes
+def test_buffered_writes_move_to_the_fork(store, locks, monkeypatch):
+    monkeypatch.setattr(write_paths, "BUFFERED_ROWS", 250)
+    with store.begin(locks=locks) as tx:
+        for first in range(N_ROWS, N_ROWS + 1_000, 100):
+            tx.sql_many("INSERT INTO t (id, n) VALUES (?, 1)", [(x,) for x in range(first, first + 100)])
+        assert has_fork(store)
+        with pytest.raises(RowsRejectedError):
+            tx.sql("INSERT INTO t (id) VALUES (?)", (N_ROWS,))
+        tx.sql_many("UPDATE t SET n = n + 1 WHERE id = ?", [(x % 700,) for x in range(1_000)])
+    assert total(store) == 2_000
+
+
+def test_identity_values_stay_distinct(store):
+    store.sql("CREATE TABLE log (id BIGINT GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY, n BIGINT)")
+    with store.begin(locks=True) as tx:
+        tx.sql("INSERT INTO log (n) SELECT n FROM t")
+        store.session("other").sql("INSERT INTO log (n) VALUES (1)")
+        tx.sql("INSERT INTO log (n) VALUES (1)")
+    store.sql("INSERT INTO log (n) VALUES (1)")
+    assert one(store, "SELECT count(DISTINCT id), sum(n) FROM log") == (N_ROWS + 3, 3)
+
+
+def test_a_feed_receives_the_commit(store):
+    with store.table("t").subscribe("id < 4") as feed:
+        next(feed)
+        with store.begin() as tx:
+            tx.sql(ODD)
+            tx.sql("DELETE FROM t WHERE id = 2")
+            assert feed.poll(0.1) is None
+        batch = feed.poll(30)
+    assert (sorted(x[:3] for x in batch.upserts.rows()), batch.removed.rows()) == (
+        [(1, 1, 10), (3, 1, 10)],
+        [(2,)],
+    )
+
+
+def test_a_fork_follows_a_move_of_the_ring(store):
+    with store.begin(locks=True) as tx:
+        tx.sql(ODD)
+        store.cluster.expand(store.cluster.start_storage()).result(60)
+        store.session("other").sql("UPDATE t SET n = 1 WHERE id IN (0, 2, 4, 6)")
+        tx.sql("UPDATE t SET name = 'x' || name WHERE kind = 1")
+    assert one(store, "SELECT sum(n), count(*) FILTER (WHERE name LIKE 'x%') FROM t") == (10 * HALF + 4, HALF)
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+def test_a_crash_keeps_all_of_a_transaction_or_nothing(tmp_path, has_checkpoint):
+    with crescando.open(tmp_path / "live") as store:
+        with filled(store, N_ROWS).begin(locks=True) as tx:
+            tx.sql(ODD)
+            if has_checkpoint:
+                store.cluster.checkpoint()
+            store.session("other").sql("UPDATE t SET n = 1 WHERE id = 0")
+            tx.sql(JOINED)
+            shutil.copytree(tmp_path / "live", tmp_path / "before")
+        shutil.copytree(tmp_path / "live", tmp_path / "after")
+    for name, expected in {"before": 1, "after": 20 * HALF + 1, "live": 20 * HALF + 1}.items():
+        with crescando.open(tmp_path / name) as store:
+            assert total(store) == expected
+            assert is_tidy(store)
+
+
+def test_explain_names_the_path(store):
+    def path(session, statement):
+        return str(session.sql(f"EXPLAIN {statement}").rows()).split("Write path: ")[1]
+
+    assert path(store, "DELETE FROM t WHERE id = 1").startswith("small, in one message")
+    with store.begin() as tx:
+        assert path(tx, "DELETE FROM t WHERE id = 1").startswith("small, buffered in the client")
+        assert "large, prepared in storage on the transaction's branch" in path(tx, ODD)
+
+
+def lost_increments(store, pool, n_rounds):
+    """Run large and small increments in several clients, and return how many the table lacks."""
+
+    def work(number):
+        random, session, n_added = Random(number), store.session(f"worker{number}"), 0
+        for _ in range(n_rounds * (1 if number < 2 else 10)):
+            first = random.randrange(HALF)
+            bounds = (first, first + HALF * 3 // 4) if number < 2 else (2 * first,) * 2
+            increment = "UPDATE t SET n = n + 1 WHERE id BETWEEN ? AND ?", bounds
+            if number == 3:
+                n_added += session.sql(*increment).affected
+                continue
+            try:
+                with session.begin(locks=random.random() < 0.5) as tx:
+                    n_changed = tx.sql(*increment).affected
+                    tx.sql("SAVEPOINT kept")
+                    tx.sql(*increment)
+                    tx.sql("ROLLBACK TO kept")
+                n_added += n_changed
+            except ConflictError:
+                continue
+        return n_added
+
+    n_added = sum(pool.map(work, range(4)))
+    assert n_added > HALF
+    return n_added - total(store)
+
+
+def test_concurrent_increments_are_not_lost(store, pool):
+    assert lost_increments(store, pool, scaled(5, 50)) == 0
+
+
+@pytest.mark.parametrize("store", [(1, 1)], indirect=True)
+def test_a_commit_that_omits_the_fork_is_found(store, pool, monkeypatch):
+    added_to = passage.Passage.added_to
+    monkeypatch.setattr(
+        passage.Passage, "added_to", lambda x, commit: added_to(x._replace(writes=[]), commit)
+    )
+    assert lost_increments(store, pool, 15) > 0
