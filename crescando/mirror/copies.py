@@ -16,6 +16,7 @@ from crescando.client.bulk.load import Load
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
+from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.client.table import Table
 from crescando.engine.statement.shape import Kind
@@ -27,6 +28,7 @@ from crescando.mirror.writes import Convert, Writes
 from crescando.schema import TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.printer import printed
+from crescando.transactions.guarded import fork_write, guarded_write
 from crescando.transactions.sender import Sender
 
 
@@ -85,6 +87,7 @@ class HiddenCopy:
         self.predecessor = schema.name
         """The followed table whose owner and privileges it takes over, if one has this name."""
         self.table = Table(draft.link.dispatcher, hidden_name)
+        self.is_fork = False
 
     @property
     def stored(self) -> TableSchema:
@@ -112,6 +115,15 @@ class HiddenCopy:
         """Begin a bulk load of whole rows, and return it with its only part."""
         dispatcher = self._link.dispatcher
         return begin_insertion(dispatcher, self.stored, None, dispatcher.timeout_s)
+
+    def fork_rows(self) -> None:
+        """Share the arrays of the existing table `schema`, or copy its rows if storage cannot do that."""
+        link = self._link
+        self.is_fork = link.wait(can_fork(link.backend, [self.schema.id]))
+        if self.is_fork:
+            link.write(guarded_write((), [fork_write(self.stored, self.schema.id)]))
+        else:
+            self.copy_rows()
 
     def copy_rows(self) -> None:
         """Load the rows of the existing table `schema`."""

@@ -49,6 +49,7 @@ from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session
 from crescando.transactions.commit import STEP_BYTES
+from crescando.transactions.guarded import fork_write
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 _LARGE_BYTES = 1 << 20
@@ -65,7 +66,7 @@ class Mirror:
     Parameters
     ----------
     bytes_max : int, optional
-        The size of buffered changes above which tables are replaced by copies; half the commit limit.
+        The size of buffered changes above which they move to forks of their tables; half the commit limit.
 
     Attributes
     ----------
@@ -196,16 +197,16 @@ class Mirror:
             self._n_bytes -= changes.n_bytes
 
     def _spill(self, table: str) -> None:
-        """Move the buffered changes of a table to its hidden copy."""
+        """Move the buffered changes of a table to its fork, or to the copy that will replace it."""
         changes = self._changes[table]
         try:
             if (copy := self._copies.get(table)) is None:
                 stored = table_of(self._link.backend.catalog(), table)
                 copy = self._copies[table] = create_copies(self._link, [stored])[0]
-                # The copy has a second version of every row, which outweighs any buffer.
+                # The table keeps the rows that its fork replaces, which outweigh any buffer.
                 self._rewritten_bytes[table] += self._bytes_max
                 if not changes.is_truncated:
-                    copy.copy_rows()
+                    copy.fork_rows()
             self.converting = table
             copy.apply(changes, self._convert)
         except BaseException as error:
@@ -414,12 +415,17 @@ class Mirror:
         if self._is_closed:
             raise ClosedError("the mirror is closed or has failed; open a new one")
         writes = self._writes(catalog)
-        is_widened = any(len(self.tables[x].columns) != len(catalog[x].columns) for x in self._changes)
-        changes_tables = self._copies or self._dropped or self._stalling or is_widened
+        forks = {name: each for name, each in self._copies.items() if each.is_fork}
+        is_widened = any(
+            len(self.tables[name].columns) != len(catalog[name].columns) for name in (*self._changes, *forks)
+        )
+        changes_tables = forks != self._copies or self._dropped or self._stalling or is_widened
         if changes_tables or self._row.options(state) != self._row.table(catalog).options:
             self._publish(state, catalog, writes)
         else:
+            writes += [fork_write(catalog[name], each.stored.id) for name, each in forks.items()]
             self._row.commit(catalog, state, writes)
+            discard_copies(forks.values())
 
     def _writes(self, catalog: Catalog) -> list[Request]:
         """Return the writes that fit into the commit, and spill the tables of the others."""

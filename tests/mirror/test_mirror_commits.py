@@ -213,6 +213,20 @@ def test_a_transaction_outlasts_the_replacement_of_its_tables(store, level):
     reader.sql("COMMIT")
 
 
+@pytest.mark.parametrize("is_widened", [False, True])
+def test_a_large_transaction_copies_no_table(store, monkeypatch, is_widened):
+    mirror = started(store)
+    monkeypatch.delattr(HiddenCopy, "copy_rows")
+    deposit(mirror, 0, 200)
+    if is_widened:
+        mirror.add_column("t", ColumnDef("w", INT), "7")
+    assert store.sql("SELECT sum(v), (SELECT count(*) FROM log) FROM t").rows() == [(0, 0)]
+    mirror.flush(2)
+    assert store.sql("SELECT *, (SELECT count(*) FROM log) FROM t WHERE k = 1").rows() == [
+        (1, 200, 7, 200) if is_widened else (1, 200, 200)
+    ]
+
+
 def test_views_comments_feeds_and_backups(store, tmp_path):
     mirror, other = started(store), store.session("other")
     store.sql("CREATE VIEW total AS SELECT sum(v) AS s FROM t")
@@ -228,12 +242,15 @@ def test_views_comments_feeds_and_backups(store, tmp_path):
         deposit(mirror, 1, 200)
         mirror.flush(3)
         assert feed.poll(10).upserts.rows() == [(1, 201)]
+    assert store.schemas()["t"] == before
+    create(mirror, table("t", "k", k=INT, v=INT)).insert([(1, 201), (2, 0)]).result()
+    mirror.flush(4)
     after = store.schemas()["t"]
     assert after.id != before.id
     assert replace(after, id=before.id, first_id=-1, version=before.version) == before
     create(mirror, table("t", "k", k=INT))
     with pytest.raises(RefusedError, match="view 'total' uses it"):
-        mirror.flush(4)
+        mirror.flush(5)
     backup(store, tmp_path)
     with crescando.open() as restored:
         restore(restored, tmp_path)
