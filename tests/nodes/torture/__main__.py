@@ -62,6 +62,7 @@ def figures(seen: list[Seen]) -> dict[str, object]:
         "loads_shown": counted("loads_shown"),
         "extracts": counted("extracts"),
         "transfers": counted("transfers"),
+        "large_transfers": counted("large_transfers"),
         "audits": counted("audits"),
         "mirror_batches": counted("mirror_batches"),
         "wrong_answers": wrong,

@@ -1,6 +1,7 @@
 """A bank whose total never changes, and mirrors fed by change feeds, in one client process.
 
-Each transfer also inserts a receipt, so the final tables show exactly which transfers committed.
+Each transfer also inserts a receipt, so the final tables show exactly which transfers committed. It adds
+a mark to one row of a further table or, as a large transaction, to most of its rows.
 """
 
 from __future__ import annotations
@@ -25,6 +26,11 @@ from crescando.testing.checks.workload import SCHEMA, TableModel, Workload
 
 BANK, RECEIPTS = "bank", "receipts"
 ACCOUNTS, OPENING = 8, 100
+N_MARKED, LARGE_EVERY = 12_000, 4
+"""A transfer is large, and marks so many rows, if its amount is a multiple of `LARGE_EVERY`."""
+
+N_MARKS = 2 * N_MARKED
+
 PAUSE_S = 0.1
 """Mean time between transactions, and between polls of a feed."""
 
@@ -52,6 +58,8 @@ def open_bank(session: Session, partition: str) -> None:
     session.create_table(BANK, like=rows, primary_key="id", partition=partition).insert(rows).result()
     like = {"id": [0], "payer": [0], "payee": [0], "amount": [0]}
     session.create_table(RECEIPTS, like=like, primary_key="id")
+    rows = {"id": list(range(N_MARKS)), "n": [0] * N_MARKS}
+    session.create_table("marks", like=rows, primary_key="id").insert(rows).result()
 
 
 class Bank:
@@ -83,7 +91,7 @@ class Bank:
         while n_last < 10 or not books.audits or "yes" not in books.transfers.values():
             n_last += self._is_over.wait(rng.expovariate(1 / PAUSE_S))
             assert n_last < 100, "no transaction commits on the healthy cluster"
-            if rng.random() < 0.2:
+            if rng.random() < 0.2 or n_last == 10:
                 with suppress(OperationError):
                     books.audits.append(self._session.run_transaction(audit))
                 continue
@@ -121,22 +129,30 @@ def _has_reached(position: int, rows: Rows, answer: Answer) -> bool:
 
 
 def transfer(receipt: tuple[int, ...], tx: SerializableTransaction) -> bool:
-    _, payer, payee, amount = receipt
+    number, payer, payee, amount = receipt
     bank = tx.table(BANK)
     balances = dict(bank.select(where=col("id").isin([payer, payee])).rows())
     if balances[payer] < amount:
         return False
     # Absolute values, so that a lost update changes the total.
     bank.update(col("id") == payer, {"balance": balances[payer] - amount})
+    if amount % LARGE_EVERY:
+        tx.sql("UPDATE marks SET n = n + 1 WHERE id = ?", (number * 7_919 % N_MARKS,))
+    else:
+        tx.sql("UPDATE marks SET n = n + 1 WHERE id < ?", (N_MARKED,))
     bank.update(col("id") == payee, {"balance": balances[payee] + amount})
     tx.sql("INSERT INTO receipts VALUES (?, ?, ?, ?)", receipt)
     return True
 
 
 def audit(tx: SerializableTransaction) -> Rows:
-    """Read the accounts in two statements, which only certification makes consistent."""
+    """Read the accounts in two statements. A further row reports marks that disagree with the receipts."""
     low = col("id") < ACCOUNTS // 2
-    return [row for where in (low, ~low) for row in tx.table(BANK).select(where=where).rows()]
+    rows = [row for where in (low, ~low) for row in tx.table(BANK).select(where=where).rows()]
+    ((n_marks,),) = tx.sql("SELECT sum(n) FROM marks").rows()
+    amounts = tx.sql("SELECT amount FROM receipts").rows()
+    n_expected = sum(1 if amount % LARGE_EVERY else N_MARKED for (amount,) in amounts)
+    return rows if n_marks == n_expected else [*rows, (n_marks, n_expected)]
 
 
 def balances_after(receipts: Rows) -> Rows:

@@ -35,7 +35,7 @@ from crescando.testing.checks.samples import rows_in
 from crescando.testing.checks.trace import Trace
 from crescando.testing.checks.workload import TableModel, Workload
 from crescando.types import KeyRange, ProcessId
-from tests.nodes.torture.bank import Books, Rows, balances_after, check_books, check_mirrors
+from tests.nodes.torture.bank import LARGE_EVERY, Books, Rows, balances_after, check_books, check_mirrors
 from tests.nodes.torture.bulk import Extracted, Fate, Loaded, Shown, rows_of
 from tests.nodes.torture.history import Asked, History
 from tests.nodes.torture.node import learned_in
@@ -235,6 +235,7 @@ def judge(evidence: Evidence) -> Found:
         "extracts": len(extracts),
         "failed_rounds": sum(len(history.failures) for history in evidence.histories),
         "transfers": len(receipts),
+        "large_transfers": sum(amount % LARGE_EVERY == 0 for *_, amount in receipts),
         "unknown_transfers": sum(list(each.transfers.values()).count("unknown") for each in books),
         "audits": sum(len(each.audits) for each in books),
         "mirror_batches": sum(len(states) for each in books for states in each.mirrors.values()),
