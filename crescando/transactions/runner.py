@@ -483,7 +483,8 @@ class StatementRunner:
         from crescando.transactions.forks.writes import truncate_large
 
         with suppress(UnmergeableError):
-            return [(yield from in_worker(self._work, tables[0], partial(truncate_large, tables=tables)))]
+            yield from in_worker(self._work, tables[0], partial(truncate_large, tables=tables))
+            return [None]
         return (yield from self._truncate_small(tables))
 
     def _truncate_small(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
