@@ -286,7 +286,8 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
     that none of their rows matches it, before or after.
 
     A transaction's fence `is_lasting`, and can list the ids of its `forks` of the table. Every write must
-    then prove that its rows are the same in those, and change them there too.
+    then prove that its rows are the same in those, and change them there too. A row that the transaction has
+    written can be the same, so a writer that cannot see its row locks must also pass the fence `reserved`.
     """
 
     columns: tuple[int, ...]
@@ -294,6 +295,7 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
     rows: tuple[bytes, bytes] | None = None
     is_lasting: bool = False
     forks: tuple[int, ...] = ()
+    reserved: Fence | None = None
 
     @property
     def is_empty(self) -> bool:

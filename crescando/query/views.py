@@ -89,7 +89,7 @@ def create_view(
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
         view = replace(view, originals=originals)
         sources = [catalog[each] for each in sources_of(catalog, [view])]
-        require_unlocked(sources)
+        require_unlocked(each for each in sources if old is not None or each.fence is None)
         if old is not None:
             new = _replacement(old, view, has_users=bool(dependent_views(catalog.values(), exact)))
             if new != old:
@@ -133,7 +133,11 @@ def define_view(
 
 def _still_serves(before: TableSchema, after: TableSchema | None) -> bool:
     """Return whether a query that was valid on a table still is, and no change is under way."""
-    if after is None or after.locked_by or after.declared_key != before.declared_key:
+    if (
+        after is None
+        or (after.locked_by and after.fence is None)
+        or after.declared_key != before.declared_key
+    ):
         return False
     return {(x.name, x.type) for x in before.columns} <= {(x.name, x.type) for x in after.columns}
 

@@ -7,7 +7,7 @@ normally validated by the client.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 
@@ -113,7 +113,7 @@ def commit(
         yield pending
         if not _is_outdated(pending):
             return position_of(pending)
-    return (yield from _resend(sender, request, on_sent, is_patient=overlays[0].locker is not None))
+    return (yield from resend(sender, request, on_sent, is_patient=overlays[0].locker is not None))
 
 
 def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
@@ -126,17 +126,26 @@ def _is_outdated(commit: Pending) -> bool:
     return isinstance(error, SchemaChanged) or (isinstance(error, ConflictError) and LOCKED in str(error))
 
 
-def _resend(sender: Sender, request: Request, on_sent: Callable[[], None], *, is_patient: bool) -> Steps[int]:
+def resend(
+    sender: Sender,
+    request: Request,
+    on_sent: Callable[[], None],
+    *,
+    is_patient: bool,
+    held: Container[int] = (),
+) -> Steps[int]:
     """Send a commit whose tables have new but equivalent versions. The checks find any change of the rows.
 
     It waits for locks if it `is_patient`, since applications that take row locks do not expect to retry.
+    The transaction itself has fenced the tables that it has `held`.
     """
     backend, waits, start_s = sender.home.backend, pauses(sender.home), time.monotonic()
+    unexplained: Sequence[TableSchema] = ()
     while True:
         sender.check_running()
         yield backend.refresh_catalog()
         tables = current_tables(sender, request.steps)
-        passing, passage = passing_fences(sender, for_versions(request, tables))
+        passing, passage = passing_fences(sender, for_versions(request, tables), held)
         written = {each.shape.table for each in request.steps if each.shape.kind is not Kind.READ}
         is_blocked: bool | None = passing is None or any(
             each.blocks_writes and each.id in written for each in tables
@@ -150,8 +159,10 @@ def _resend(sender: Sender, request: Request, on_sent: Callable[[], None], *, is
                     return position_of(pending)
                 is_blocked = yield from _is_blocked(sender, passage, tables)
                 if is_blocked is None:
-                    return position_of(pending)
-        locked = [each for each in tables if each.locked_by]
+                    if unexplained == tables or not passage.checks:
+                        return position_of(pending)
+                    unexplained = tables  # A fork is filled, and committed, without a new version.
+        locked = [each for each in tables if each.locked_by and each.id not in held]
         limit_s = RESEND_S if all(each.stops_transactions for each in locked) else FORK_WAIT_S
         if is_blocked:
             report_wait(backend, locked)
@@ -177,11 +188,13 @@ def locked_reason(table: TableSchema) -> str:
     return f"table {table.name!r} is locked by a large write of {table.locked_by}"
 
 
-def passing_fences(sender: Sender, commit: Request) -> tuple[Request | None, Passage | None]:
+def passing_fences(
+    sender: Sender, commit: Request, held: Container[int] = ()
+) -> tuple[Request | None, Passage | None]:
     """Return a commit as it must be sent, or None if it must wait, and what has been added to it."""
     if not any(each.schema and each.schema.fence for each in commit.steps):
         return commit, None
-    passage = passage_for(sender.home, steps_of(commit))
+    passage = passage_for(sender.home, steps_of(commit), held=held)
     return None if passage is None else passage.added_to(commit), passage
 
 

@@ -15,8 +15,11 @@ from crescando.errors import (
     is_contention,
 )
 from crescando.protocol.requests import SchemaChanged
-from crescando.transactions.commit import validate_read_only
+from crescando.transactions.commit import commit_request, leave_snapshot, resend, validate_read_only
 from crescando.transactions.ending import Ending
+from crescando.transactions.guarded import fork_write
+from crescando.transactions.layout import layout_of
+from crescando.transactions.versions import bound_to
 from crescando.transactions.workspace import Workspace, schema_conflict
 
 
@@ -36,6 +39,8 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
     try:
         if has_writes and work.draft is not None and work.draft.is_used:
             yield from locker.await_lenders() if locker else ()
+            if work.draft.has_only_forks:
+                return (yield from _commit_forks(work, ending))
             yield from _exclude_writers(work)
             return (yield from work.draft.commit_steps(ending, locker.listed() if locker else ()))
         if may_share and locker is not None and (steps := ending.in_round(work.rounds, locker)):
@@ -62,6 +67,25 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
         ) from None
     except (ConflictError, ReadLostError, ReadCancelledError) as error:
         raise work.translated(error) from None
+
+
+def _commit_forks(work: Workspace, ending: Ending) -> Steps[int]:
+    """Commit without DDL. That can be certified, so it locks no further table."""
+    draft, sender, locker = work.draft, work.sender, work.locker
+    assert draft is not None
+    overlays = list(work.overlays.values())
+    yield from leave_snapshot(sender, overlays)
+    reads = yield from draft.rows.recorded(overlays, is_complete=True)
+    writes = [bound_to(write, each.layout.schema) for each in overlays for write in each.writes()]
+    for fork in (each for each in draft.catalog.current().values() if each.origin >= 0):
+        table = draft.catalog.stored[fork.origin]
+        writes += layout_of(work.home, fork).noop_write(), fork_write(table, fork.id)  # The fork must exist.
+    request = commit_request(reads, writes, locker.listed() if locker else (), work.backend.request_bytes_max)
+    steps = resend(sender, request, ending.mark_sent, is_patient=locker is not None, held=draft.fenced_ids())
+    position = yield from ending.claiming(steps)
+    if (released := draft.close()) is not None:
+        yield released  # The session's next statement must not meet the fences.
+    return position
 
 
 def _exclude_writers(work: Workspace) -> Steps[None]:

@@ -159,7 +159,8 @@ class TransactionDispatcher(Dispatcher):
     @property
     def can_continue(self) -> bool:
         """Whether the transaction has neither ended nor been aborted by an error."""
-        return not (self._is_ended or self._work.fatal or self._home.is_closed)
+        is_aborted = self._work.fatal is not None and not self._work.is_overdue
+        return not (self._is_ended or is_aborted or self._home.is_closed)
 
     def check_usable(self) -> None:
         """Refuse statements after the end, the deadline or an error that requires a rollback."""
@@ -168,7 +169,8 @@ class TransactionDispatcher(Dispatcher):
             raise StatementError("the transaction has ended; begin another one", sqlstate="25P01")
         if (locker := self._locker) is not None:
             locker.active_s, self._work.fatal = time.monotonic(), self._work.fatal or locker.error
-        if self._work.fatal is not None:
+        # The queue reports an overdue write, so that a rollback to a savepoint can be submitted.
+        if self._work.fatal is not None and not self._work.is_overdue:
             raise copied_error(self._work.fatal)
         if self._work.draft is not None:
             self._work.draft.check()
@@ -606,6 +608,9 @@ class TransactionDispatcher(Dispatcher):
 
         The caller runs it once all earlier statements have been sent to this dispatcher.
         """
+        work = self._work
+        if work.is_overdue and verb == "rollback to" and self._savepoints and self._savepoints.is_set(name):
+            work.fatal = None
         self.check_usable()
         with self.lock:
             if self._savepoints is None:
@@ -716,8 +721,10 @@ class TransactionDispatcher(Dispatcher):
                     statement.error = without_frames(error)
                     self._failed.append(statement)
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                    statement.error = self._work.fatal = without_frames(self._work.translated(error))
-                    self._work.release_locks()
+                    statement.error = without_frames(self._work.translated(error))
+                    if not self._work.is_overdue:
+                        self._work.fatal = statement.error
+                        self._work.release_locks()
                 except BaseException:
                     self._work.fatal = RefusedError(
                         "a statement of the transaction was interrupted; roll it back", sqlstate="25P02"

@@ -92,10 +92,11 @@ def fenced_rows(statement: Request) -> tuple[bytes, bytes] | None:
     return Shape(Kind.READ, shape.table, 0, conjunction(kept)).encode(), encode_parameters(shape, parameters)
 
 
-def fence_guards(layout: TableLayout, writes: Sequence[Request], seed: int) -> list[Guard] | None:
+def fence_guards(
+    layout: TableLayout, fence: Fence, writes: Sequence[Request], seed: int
+) -> list[Guard] | None:
     """Return guards under which some writes to a table avoid its fenced rows, or None if they must wait."""
-    fence = layout.schema.fence
-    if fence is None or not any(crosses(each.shape, fence) for each in writes):
+    if not any(crosses(each.shape, fence) for each in writes):
         return []
     (where, parameters), guards = predicate_of(fence.rows), []
     if where is None:
@@ -104,14 +105,18 @@ def fence_guards(layout: TableLayout, writes: Sequence[Request], seed: int) -> l
         stored: Request | None = write
         assigned = {each.column: each.term for each in write.shape.assignments}
         if write.shape.columns:
-            if crosses(write.shape, fence) and _may_supply(layout, write, where, parameters):
+            if not fence.admits_inserts and _may_supply(layout, write, where, parameters):
                 return None
             stored = written_keys(layout, write, seed) if write.shape.kind is Kind.UPSERT else None
-        elif index and not columns_of(where).isdisjoint(assigned):
+        elif index and not fence.admits_inserts and not columns_of(where).isdisjoint(assigned):
             return None  # A guard cannot see the effect of an earlier write.
-        if stored is not None:
+        if stored is not None and (crosses(write.shape, fence) or not fence.admits_inserts):
             before = shifted(where, len(stored.parameters))
-            tests = [*conjuncts(stored.shape.where), condition("or", before, _on_new_row(before, assigned))]
+            # A row that begins to match is like an inserted one.
+            fenced = (
+                before if fence.admits_inserts else condition("or", before, _on_new_row(before, assigned))
+            )
+            tests = [*conjuncts(stored.shape.where), fenced]
             guards.append(Guard(layout, conjunction(tests), (*stored.parameters, *parameters), stored.ranges))
     return guards
 

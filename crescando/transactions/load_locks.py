@@ -45,7 +45,8 @@ class LoadLocks:
     """The locks of one load. Call `lock_table`, `watch` its part, call `lock_rows`, commit it, and `close`.
 
     The methods block; `check` raises to end a wait. They do nothing in a session that does not observe
-    locks, or for a table that a transaction has created. A load into a fork uses the transaction's `locker`.
+    locks, or for a table that a transaction has created. A load into a fork uses the transaction's `locker`,
+    and reports the keys that must stay locked to `on_upsert`.
 
     Attributes
     ----------
@@ -55,8 +56,14 @@ class LoadLocks:
 
     _plan: LoadPlan
 
-    def __init__(self, session: Dispatcher, check: Callable[[], None], locker: Locker | None = None) -> None:
-        self._session, self._check = session, check
+    def __init__(
+        self,
+        session: Dispatcher,
+        check: Callable[[], None],
+        locker: Locker | None = None,
+        on_upsert: Callable[[TableSchema, list[dict[str, Column]]], None] | None = None,
+    ) -> None:
+        self._session, self._check, self._on_upsert = session, check, on_upsert
         self._is_alone = session.draft is None and session.home.locking.is_default
         self._is_active = self._is_alone or locker is not None
         self.dispatcher = session.unordered if self._is_active else session
@@ -76,9 +83,9 @@ class LoadLocks:
 
     def watch(self, part: StagedPart) -> None:
         """Keep the keys of the rows that a part stages from now on."""
+        self._plan = plan = part._plan
         if not self._is_active:
             return
-        self._plan = plan = part._plan
         keys = [plan.table.declared_key, *(x.columns for x in plan.uniques)]
         keys += (each.columns for each in plan.foreign_keys)
         # An expression can be constant, but some column must supply the number of rows.
@@ -95,6 +102,8 @@ class LoadLocks:
         """Wait for the transactions whose locks conflict with the rows, and exclude others until `close`."""
         if self._is_active:
             self._wait(self._lock_rows())
+        if self._on_upsert is not None and self._plan.write == "upsert":
+            self._on_upsert(self._plan.table, self._parts)
 
     def close(self) -> None:
         """Release the locks."""

@@ -211,6 +211,8 @@ class LockTable:
         """Call `send_unlocked` if no lock could stop a write to the tables."""
         with self.mutex:
             is_free = not any(map(self.counts.get, tables))
+            if is_free and self.implicit:
+                is_free = self.implicit.keys().isdisjoint(tables)
             if is_free and self.loads:
                 is_free = self.loads.keys().isdisjoint(tables)
             if is_free and self.table_holders:

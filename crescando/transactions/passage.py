@@ -7,7 +7,7 @@ writes both.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import chain, count
 from typing import NamedTuple
 
@@ -26,6 +26,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.scopes import merged
 from crescando.transactions.fences import fence_guards, written_keys
 from crescando.transactions.layout import TableLayout, layout_of
+from crescando.transactions.locks import LockTable
 from crescando.transactions.reads import ReadSet, digest_of
 from crescando.transactions.sender import Sender
 
@@ -68,19 +69,25 @@ def steps_of(commit: Request) -> list[Request]:
     return [Request(step.shape, step.parameters, ranges, schema=step.schema) for step, ranges in pairs]
 
 
-def passage_for(session: Dispatcher, steps: Sequence[Request], *, compares: bool = True) -> Passage | None:
+def passage_for(
+    session: Dispatcher, steps: Sequence[Request], *, compares: bool = True, held: Container[int] = ()
+) -> Passage | None:
     """Return how some checks and writes can pass the fences of their tables, or None if they must wait.
 
-    Unless it `compares`, forks are ignored.
+    Unless it `compares`, forks are ignored. So are the fences of the tables that the caller has `held`.
     """
     passage, seeds = Passage([], []), count(int.from_bytes(session.nonce()[:7])).__next__
     writes = [each for each in steps if each.shape.kind is not Kind.READ and not _is_void(each)]
     for table in {x.schema.id: x.schema for x in steps if x.schema and x.schema.fence}.values():
         assert table.fence is not None
+        if table.id in held:
+            continue
         layout, own = layout_of(session, table), [each for each in writes if each.shape.table == table.id]
-        if (guards := fence_guards(layout, own, seeds())) is None:
-            return None
-        passage.checks.extend(each.check() for each in guards)
+        sees_locks = session.locking.is_default and table.id in LockTable.of(session).implicit
+        for fence in filter(None, (table.fence, None if sees_locks else table.fence.reserved)):
+            if (guards := fence_guards(layout, fence, own, seeds())) is None:
+                return None
+            passage.checks.extend(each.check() for each in guards)
         for fork in table.fence.forks if compares and writes else ():
             for step in (each for each in steps if each.shape.table == table.id and not _is_void(each)):
                 passage.checks.extend(_comparison(layout, fork, step, seeds))

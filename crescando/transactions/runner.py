@@ -232,7 +232,7 @@ class StatementRunner:
             yield from work.spill([buffered], may_give_up=True)
             overlay, parts = self._redirected(overlay, parts)
         is_single = len(parts) == len(parts[0]) == 1 and not (first.shape.columns or first.numbered)
-        if not is_single and not write_paths.is_large_insert(parts):
+        if not is_single and (not write_paths.is_large_insert(parts) or depends_on_rows(first)):
             may_be_divided = len(parts) > 1 and getattr(sources[0], "may_be_divided", False)
             return (
                 yield from self._small(

@@ -21,6 +21,7 @@ class _Savepoint:
     name: str
     n_handles: int
     deferral: DeferralMark | None = None
+    is_set: bool = False
     n_failed: int = 0
     locks: int = 0
     table_locks: int = 0
@@ -41,6 +42,10 @@ class Savepoints:
         self._overlays, self._handles, self._failed = work.overlays.values(), handles, failed
         self._stack: list[_Savepoint] = []
 
+    def is_set(self, name: str) -> bool:
+        """Return whether the latest savepoint with a name has taken effect."""
+        return next((each.is_set for each in reversed(self._stack) if each.name == name), False)
+
     def submit(self, verb: str, name: str) -> Callable[[], None]:
         """Begin a ``savepoint``, ``release`` or ``rollback to``; return the part that runs in order."""
         if verb == "savepoint":
@@ -58,7 +63,7 @@ class Savepoints:
         return partial(self._revert, self._stack[index])
 
     def _mark(self, savepoint: _Savepoint) -> None:
-        work = self._work
+        work, savepoint.is_set = self._work, True
         savepoint.deferral = work.used_enforcement.deferred.mark() if work.used_enforcement else None
         savepoint.n_failed, savepoint.locks = len(self._failed), self._locker.mark() if self._locker else 0
         if self._locker is not None:

@@ -69,6 +69,8 @@ class Workspace:
     """False for the transaction of a single write, whose caller chooses its path."""
     busy: Waitable | None = None
     """Completes at the end of a large statement, for which all others wait."""
+    overdue: Exception | None = None
+    """The `fatal` error, if a rollback to any savepoint recovers from it."""
     released: Future[Any] | None = None
     """The request with which the store discards the draft."""
     ending: Ending | None = None
@@ -111,6 +113,11 @@ class Workspace:
         """Whether a large statement is running."""
         busy = self.busy
         return busy is not None and not busy.done()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether only an `overdue` write stops it."""
+        return self.overdue is not None and self.fatal is self.overdue
 
     def use_draft(self) -> Draft:
         """Return the `draft`, whose catalog the transaction then uses."""
@@ -181,7 +188,7 @@ class Workspace:
 
     def abort(self, error: Exception) -> None:
         """Fail all later statements, and release the locks; any thread may call this."""
-        self.fatal = self.fatal or error
+        self.fatal, self.overdue = self.fatal or error, None
         self.release_locks()
 
     def release_locks(self) -> None:

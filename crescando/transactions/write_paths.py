@@ -39,14 +39,12 @@ def is_large(n_rows: int) -> bool:
 
 
 def is_large_insert(parts: Sequence[Sequence[Request]]) -> bool:
-    """Return whether a statement only inserts or upserts many rows, so that it can be a load."""
+    """Return whether a statement only inserts or upserts many rows of one shape."""
     first = parts[0][0]
     if not first.shape.columns or count_rows(parts) <= INSERTED_ROWS:
         return False
-    from crescando.transactions.conflicts import depends_on_rows
-
     is_uniform = all(each.shape == first.shape for writes in parts for each in writes)
-    return is_uniform and not (first.shape.returning or depends_on_rows(first))
+    return is_uniform and not first.shape.returning
 
 
 def count_rows(parts: Sequence[Sequence[Request]]) -> int:

@@ -13,15 +13,18 @@ from crescando.cli.elastic import _format_statements
 from crescando.errors import (
     ConflictError,
     ConstraintError,
+    DeadlineError,
     DeadlockError,
     LockNotAvailableError,
     MemoryFullError,
+    RefusedError,
     RowsRejectedError,
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import passage, write_paths
 from crescando.transactions.forks import idleness
+from crescando.transactions.forks.statement import ForkedChange
 from tests.cluster.test_large_writes import eventually, statements
 from tests.cluster.test_merges import JOINED, filled, is_tidy, one
 from tests.scale import quick_cases, scaled
@@ -124,6 +127,86 @@ def test_changed_rows_are_locked_until_a_rollback_to_a_savepoint(store):
         tx.sql("ROLLBACK TO before")
         assert other.sql("SELECT id FROM t WHERE id = 3 FOR UPDATE NOWAIT").rows() == [(3,)]
     assert total(store) == 0
+
+
+@pytest.mark.parametrize("store", [(1, 1)], indirect=True)
+@pytest.mark.parametrize("shares_locks", [False, True])
+@pytest.mark.parametrize(
+    "script",
+    [
+        "UPDATE t SET n = n WHERE kind = 1",
+        "UPDATE t SET n = n WHERE kind = 1 RETURNING id",
+        "UPDATE t SET n = odd.n FROM odd WHERE odd.id = t.id",
+        "INSERT INTO t (id, n) SELECT id, n FROM odd ON CONFLICT (id) DO UPDATE SET n = excluded.n",
+        f"{ODD}; UPDATE t SET n = n - 10 WHERE kind = 1",
+        "DELETE FROM t WHERE kind = 1; INSERT INTO t SELECT * FROM odd",
+    ],
+)
+def test_a_row_that_stays_equal_is_locked(store, pool, script, shares_locks):
+    store.sql("CREATE TABLE odd AS SELECT * FROM t WHERE kind = 1")
+    other = store.subsession() if shares_locks else store.session("other")
+    other.locking.is_default = shares_locks
+    with store.begin(locks=True) as tx:
+        for statement in script.split(";"):
+            tx.sql(statement)
+        if shares_locks:
+            other.sql("UPDATE t SET n = 0 WHERE id = 2")
+        increment = pool.submit(other.sql, "UPDATE t SET n = n + 100 WHERE id = 1")
+        assert is_waiting(increment)
+        tx.sql("UPDATE t SET n = 1 WHERE id = 1")
+    increment.result()
+    assert total(store) == 101
+
+
+@both_modes
+def test_large_transactions_write_each_others_tables(store, locks):
+    store.sql("CREATE TABLE u AS SELECT * FROM t")
+    with store.begin(locks=locks) as first, store.session("other").begin(locks=locks) as second:
+        first.sql(ODD)
+        second.sql(ODD.replace(" t ", " u "))
+        first.sql("UPDATE u SET n = 1 WHERE id = 0")
+        second.sql("UPDATE t SET n = 1 WHERE id = 0")
+    assert total(store) == one(store, "SELECT sum(n) FROM u")[0] == 10 * HALF + 1
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize("earlier", ["INSERT INTO child VALUES (-1, 5)", "DELETE FROM t WHERE id = 5"])
+def test_new_keys_wait_for_earlier_transactions(store, pool, earlier):
+    store.sql("CREATE TABLE child (id BIGINT PRIMARY KEY, of BIGINT UNIQUE REFERENCES t (id))")
+    store.sql("INSERT INTO child (id) SELECT id FROM t")
+    with store.begin(locks=True) as tx:
+        with store.subsession().begin(locks=True) as other:
+            other.sql(earlier)
+            violating = pool.submit(tx.sql, "UPDATE child SET of = id WHERE id >= 0")
+            assert is_waiting(violating)
+        assert isinstance(violating.exception(), ConstraintError)
+
+
+def test_a_view_does_not_wait_for_a_fork(store):
+    with store.begin() as tx:
+        tx.sql(ODD)
+        tx.sql("CREATE VIEW v AS SELECT sum(n) FROM t")
+    assert one(store, "SELECT * FROM v") == (10 * HALF,)
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize("statement", [ODD, JOINED])
+def test_a_savepoint_undoes_a_write_of_unknown_outcome(store, monkeypatch, statement):
+    def late(change, request):
+        submit(change, request)
+        raise DeadlineError("the reply is late")
+
+    submit = ForkedChange.submit
+    with store.begin() as tx:
+        tx.sql(ODD)
+        tx.sql("SAVEPOINT known")
+        monkeypatch.setattr(ForkedChange, "submit", late)
+        with pytest.raises((DeadlineError, RefusedError)):
+            tx.sql(statement)
+        with pytest.raises(RefusedError):
+            total(tx)
+        tx.sql("ROLLBACK TO known")
+    assert total(store) == 10 * HALF
 
 
 def test_a_deadlock_with_a_large_write_is_detected(store, pool):

@@ -2,7 +2,7 @@
 
 import pickle
 import re
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from string import Formatter
 
 import pytest
@@ -176,8 +176,8 @@ def test_a_failed_change_of_type_names_the_column_and_the_value(store):
 
 
 @pytest.mark.parametrize("last", ["COMMIT", "SELECT * FROM t", "UPDATE t SET n = 5"])
-@pytest.mark.parametrize(("limit", "reported"), [(0, "was locked by"), (9, "was altered")])
-def test_a_conflict_distinguishes_a_lock_from_a_change(store, last, limit, reported):
+@pytest.mark.parametrize("limit", [0, 9])
+def test_a_transaction_conflicts_with_a_change_but_not_with_a_lock(store, last, limit):
     store.sql("CREATE TABLE t (k int PRIMARY KEY, n int)")
     store.sql("INSERT INTO t VALUES (1, 1)")
     session = store.session("other")
@@ -186,5 +186,7 @@ def test_a_conflict_distinguishes_a_lock_from_a_change(store, last, limit, repor
     with suppress(errors.ConstraintError):
         store.sql(f"ALTER TABLE t ADD CHECK (n < {limit})")
 
-    with pytest.raises(errors.ConflictError, match=f"table 't', which the transaction uses, {reported}"):
-        list(map(session.sql, (last, "COMMIT")))
+    conflict = pytest.raises(errors.ConflictError, match="table 't', which the transaction uses, was altered")
+    with conflict if limit else nullcontext():
+        list(map(session.sql, dict.fromkeys((last, "COMMIT"))))
+    assert (store.sql("SELECT n FROM t").rows() == [(1,)]) == bool(limit)

@@ -295,8 +295,9 @@ def _merge_refusal(merge: Operation, table: TableSchema, config: StoreConfig) ->
 def _fork_refusal(
     shape: CopyShape, table: TableSchema, config: StoreConfig, certificate: CommitCertificate
 ) -> str:
-    """Like `_merge_refusal`. A transaction replaces the rows of a visible table with its `Publish`."""
-    if not (table.is_hidden or (certificate.is_mirror and table.followed)):
+    """Like `_merge_refusal`."""
+    is_current = table.fence is not None and shape.source in table.fence.forks
+    if not (table.is_hidden or is_current or (certificate.is_mirror and table.followed)):
         return f"a fork cannot replace the rows of table {table.name!r} without its lock"
     try:
         validate_fork(shape, table, config.catalog.by_id(shape.source))

@@ -45,7 +45,7 @@ from crescando.transactions.commit import are_temporary, leave_snapshot, positio
 from crescando.transactions.drafts.backend import DraftBackend, DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
-from crescando.transactions.drafts.rows import BufferedRows
+from crescando.transactions.drafts.rows import FLUSHED_MAX, BufferedRows
 from crescando.transactions.ending import Ending
 from crescando.transactions.guarded import fork_write, guarded_write
 from crescando.transactions.overlay import Overlay
@@ -248,6 +248,14 @@ class Draft:
     def fenced_ids(self) -> tuple[int, ...]:
         """Return the tables that it has locked, but that other sessions can still write."""
         return tuple(key for key, each in self.catalog.stored.copy().items() if each.fence is not None)
+
+    @property
+    def has_only_forks(self) -> bool:
+        """Whether it has forks, changes no definition, and has little enough buffered for one commit."""
+        fenced, tables = self.fenced_ids(), self.catalog.definitions.tables
+        others = [each for key, each in tables.items() if key not in fenced]
+        are_forks = bool(others) and all(each is not None and each.origin in fenced for each in others)
+        return are_forks and sum(len(each.log) for each in self.rows.overlays.values()) <= FLUSHED_MAX
 
     def set_fences(self, fences: Mapping[int, Fence], locks: Sequence[TableSchema] = ()) -> None:
         """Change the fences of tables, but not their forks. It holds them all, apart from the new `locks`."""

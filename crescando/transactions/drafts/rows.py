@@ -101,8 +101,8 @@ class BufferedRows:
         """Validate only the reads of some tables, after the statements on the others have been undone."""
         self._reads = [read for read in self._reads if read.check.shape.table in tables]
 
-    def validate(self, overlays: Collection[Overlay], *, is_complete: bool = False) -> Steps[None]:
-        """Raise `ConflictError` unless the reads of some tables hold; if `is_complete`, all earlier ones."""
+    def recorded(self, overlays: Collection[Overlay], *, is_complete: bool) -> Steps[list[RecordedRead]]:
+        """Return the reads of some tables; if `is_complete`, with those under all earlier definitions."""
         ids, reads = {each.layout.schema.id for each in overlays}, list[RecordedRead]()
         for overlay in overlays:
             for each in (overlay, *overlay.probes.values()):
@@ -111,7 +111,11 @@ class BufferedRows:
             overlay.record_checks()
             reads += overlay.reads.completed
             del overlay.reads.completed[n_recorded:]
-        reads += [each for each in self._kept_reads() if is_complete or each.check.shape.table in ids]
+        return reads + [each for each in self._kept_reads() if is_complete or each.check.shape.table in ids]
+
+    def validate(self, overlays: Collection[Overlay], *, is_complete: bool = False) -> Steps[None]:
+        """Raise `ConflictError` unless the `recorded` reads hold."""
+        reads = yield from self.recorded(overlays, is_complete=is_complete)
         for start in range(0, len(reads), FLUSHED_MAX):
             part = reads[start : start + FLUSHED_MAX]
             for read, sent in zip(part, self._sender.send([each.check for each in part]), strict=True):

@@ -5,15 +5,12 @@ from __future__ import annotations
 import weakref
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from crescando._clock import time
 from crescando._threads import Future
 from crescando.errors import ClosedError, ConflictError
 from crescando.protocol.branches import BranchReply, Waiting
-
-if TYPE_CHECKING:
-    from crescando.transactions.workspace import Workspace
+from crescando.transactions.forks.owner import Owner
 
 TICK_S = 0.25
 
@@ -24,12 +21,12 @@ UNWANTED_FACTOR = 60
 class IdleWatch:
     """Checks one transaction in the store's thread, until it ends. It does not keep it alive."""
 
-    def __init__(self, work: Workspace) -> None:
+    def __init__(self, work: Owner) -> None:
         self._work, self._backend = weakref.ref(work), work.home.unordered.backend
         self.active_s = time.monotonic()
         self._backend.call_later(TICK_S, self._tick)
 
-    def _idle_s(self, work: Workspace) -> float:
+    def _idle_s(self, work: Owner) -> float:
         is_waiting = work.locker is not None and work.locker.is_running
         if work.is_busy or is_waiting or work.ending is not None or work.sender.is_reading:
             self.active_s = time.monotonic()
@@ -41,7 +38,8 @@ class IdleWatch:
             return
         limit_s, idle_s, tables = work.home.locking.idle_s, self._idle_s(work), work.draft.fenced_ids()
         with suppress(ClosedError):
-            if error := work.fatal or (work.locker and work.locker.error):
+            fatal = None if work.fatal is work.overdue else work.fatal
+            if error := fatal or (work.locker and work.locker.error):
                 if work.ending is None:
                     work.abort(error)
             elif tables and 0 < UNWANTED_FACTOR * limit_s <= idle_s:

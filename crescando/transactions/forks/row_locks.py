@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import itemgetter
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,8 +19,9 @@ from crescando.catalog.constraints import Key, Unique
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in
 from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import column_of
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
@@ -35,6 +37,18 @@ EXAMINED_MAX = 1 << 20
 """How many names are remembered as examined."""
 
 RowTest = Callable[[Values], bool]
+
+
+class _Written(NamedTuple):
+    """The rows of the table that a statement has written in a fork, where they may still be equal."""
+
+    fork: int
+    matches: RowTest
+    keeps: RowTest | None = None
+    """Selects those that it has left equal. None if later writes may have restored others."""
+
+    def covers(self, row: Values) -> bool:
+        return self.matches(row) and (self.keeps is None or self.keeps(row))
 
 
 class ForkLocks:
@@ -57,8 +71,9 @@ class ForkLocks:
         """The rows that the current statement may change."""
         self._earlier: Collection[Locker] = ()
         """The transactions that this statement lets finish, so that it causes no deadlock with them."""
-        self._updates: list[tuple[int, RowTest]] = []
-        """For each update, its fork and the rows that it has matched without changing them."""
+        self._has_new_keys = False
+        """Whether the current statement may assign any value of a unique key."""
+        self._written: list[_Written] = []
         self._fence_name: Name = table.id, (), ("fence",)
 
     # Other transactions.
@@ -91,10 +106,15 @@ class ForkLocks:
 
     # The holder.
 
-    def begin(self, write: Request) -> Steps[None]:
-        """Cover the rows that an update or delete matches, and wait for the transactions that hold any."""
-        strength = LockStrength.UPDATE if write.shape.kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
+    def before_writing(self, fork: int) -> None:
+        """Adopt the fork to which the next writes go."""
+        self._written = [each._replace(keeps=None) for each in self._written]
+        self.fork, self.examined = fork, set()
+
+    def begin(self, write: Request, strength: LockStrength, *, has_new_keys: bool) -> Steps[None]:
+        """Cover the rows that a request matches, and wait for the transactions that hold any."""
         with self._locks.mutex:
+            self._has_new_keys = has_new_keys
             self._earlier = {each for name in self._foreign() for each in self._locks.holders[name]}
             self._running, self.examined = (self._matches(write), strength), set()
         while busy := (yield from self._busy(self._earlier)):
@@ -108,20 +128,38 @@ class ForkLocks:
                 self._granted.setdefault(name, self.holder.held.get(name))
                 yield from self.holder.acquire(name, strength)
 
-    def note_update(self, update: Request) -> None:
-        """Keep covering the rows in which an update has assigned the values that they already had."""
-        indices, matches = self._layout.indices, self._matches(update)
+    def note_write(self, write: Request) -> None:
+        """Keep covering the rows of an update or delete."""
+        indices = self._layout.indices
         terms = [
-            (indices[each.column], compile_term(each.term, indices, update.parameters))
-            for each in update.shape.assignments
+            (indices[each.column], compile_term(each.term, indices, write.parameters))
+            for each in write.shape.assignments
         ]
-        self._updates.append(
-            (update.shape.table, lambda row: matches(row) and all(row[at] == term(row) for at, term in terms))
-        )
+
+        def keeps(row: Values) -> bool:
+            return bool(terms) and all(row[at] == term(row) for at, term in terms)
+
+        self._written.append(_Written(write.shape.table, self._matches(write), keeps))
+
+    def note_rows(self, key: Sequence[str], hashes: HashBag, seed: int) -> None:
+        """Keep covering the rows with some hashes of a key; if that is hidden, all that `begin` covered."""
+        assert self.fork is not None
+        names, types = self._layout.schema.column_names, self._layout.types
+        if not set(key) <= set(names):
+            assert self._running is not None
+            self._written.append(_Written(self.fork, self._running[0]))
+            return
+        indices, ascending = [names.index(each) for each in key], hashes.ascending()
+
+        def matches(row: Values) -> bool:
+            hashed = hashes_of([column_of(types[at], [row[at]]) for at in indices], seed)
+            return bool(positions_in(ascending, hashed)[0] >= 0)
+
+        self._written.append(_Written(self.fork, matches))
 
     def review(self, fork: int | None) -> Steps[None]:
         """After a statement or a rollback, release the locks that the `fork` does not cover."""
-        self._updates = [each for each in self._updates if fork is not None and each[0] <= fork]
+        self._written = [each for each in self._written if fork is not None and each.fork <= fork]
         with self._locks.mutex:
             self.fork, self._running, self._earlier, self.examined = fork, None, (), set()
             granted = list(self._granted)
@@ -169,10 +207,12 @@ class ForkLocks:
                 if len(before) != len(after):
                     covered[name] = LockStrength.UPDATE
                 elif is_row and after:
-                    if running is not None and running[0](after[0]):
-                        covered[name] = running[1]
-                    elif not are_same(before, after) or any(test(after[0]) for _, test in self._updates):
+                    if not are_same(before, after) or any(x.covers(after[0]) for x in self._written):
                         covered[name] = self._layout.strength_of(before[0], after[0])
+                    if running is not None and running[0](after[0]):
+                        covered[name] = max(running[1], covered.get(name, running[1]))
+                elif running is not None and self._has_new_keys and not after:
+                    covered[name] = LockStrength.NO_KEY_UPDATE
         return covered
 
     def _key_of(self, ids: Sequence[int]) -> Key:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -17,8 +17,9 @@ from crescando.client.execution.locks import Locked, interruptibly
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
 from crescando.engine.guard import unguarded
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.errors import (
     OUTDATED,
     ConflictError,
@@ -28,29 +29,39 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.protocol.requests import Request
-from crescando.schema import TableSchema
+from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
+from crescando.sql.tree import LockStrength
 from crescando.transactions.deferral import ALL_ROWS
 from crescando.transactions.drafts.backend import DraftDispatcher, PrivateBackend
-from crescando.transactions.fences import NOTHING, everything, predicate_of
+from crescando.transactions.fences import NOTHING, everything, fenced_rows, predicate_of
 from crescando.transactions.flights import TOO_LATE, without_frames
+from crescando.transactions.forks.owner import Owner
+from crescando.transactions.forks.tables import ForkedTables
 from crescando.transactions.layout import layout_of
 from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange
 from crescando.transactions.versions import has_same_definition
-from crescando.transactions.workspace import Workspace
 
 T = TypeVar("T")
 
 Check = Callable[[], None]
 
 
+class ForkingOwner(Owner, Protocol):
+    """An `Owner` that provides its forks."""
+
+    def use_forks(self) -> ForkedTables:
+        """Return them for a large statement."""
+
+
 class ForkedChange(LargeChange):
     """A `LargeChange` whose tables are those of a transaction. It is also their `PrivateTables`."""
 
-    def __init__(self, work: Workspace, table: TableSchema, timeout_s: float, check: Check) -> None:
+    def __init__(self, work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check) -> None:
         self._work, self.forks = work, work.use_forks()
         self._loaded: TableSchema | None = None
         """The table of a load, without its deferred constraints."""
@@ -88,9 +99,27 @@ class ForkedChange(LargeChange):
 
     def lock_rows(self, write: Request) -> None:
         """Wait for the transactions that have locked rows of an update or delete, and stop later ones."""
-        assert write.schema is not None
-        if (locks := self.forks.row_locks(write.schema)) is not None:
-            interruptibly(locks.begin(write), flush=self.backend.flush)
+        table, assigned = write.schema, [each.column for each in write.shape.assignments]
+        assert table is not None
+        self._await_locks(write, LockStrength.NO_KEY_UPDATE if assigned else LockStrength.UPDATE)
+        self._reserve(table, assigned, fenced_rows(write))
+
+    def _await_locks(self, rows: Request, strength: LockStrength, *, has_new_keys: bool = False) -> None:
+        assert rows.schema is not None
+        if (locks := self.forks.row_locks(rows.schema)) is not None:
+            interruptibly(locks.begin(rows, strength, has_new_keys=has_new_keys), flush=self.backend.flush)
+
+    def _reserve(self, fork: TableSchema, assigned: Iterable[int], rows: tuple[bytes, bytes] | None) -> None:
+        """Keep other clients from rows that may stay equal. Without `assigned` columns, it covers all."""
+        if not self.is_serializable:
+            columns = tuple(assigned) or everything(fork).columns
+            self.forks.reserve(fork, Fence(columns, admits_inserts=True, rows=rows, is_lasting=True))
+
+    def before_commit(self, changes: TableChanges, seed: int) -> None:
+        """See `LargeChange.before_commit`."""
+        if (locks := self.forks.row_locks(changes.table)) is not None:
+            for hashes in filter(None, (changes.updated_rows, changes.deleted_rows)):
+                locks.note_rows(identifying_key(with_row_key(changes.table)), hashes, seed)
 
     def before_reading(self, tables: Iterable[TableSchema], *, may_give_up: bool) -> None:
         """See `LargeChange.before_reading`."""
@@ -118,12 +147,17 @@ class ForkedChange(LargeChange):
         self.forked(written, may_give_up=may_give_up)
         for name, effects in footprint.effects.items():
             table, fence = forks.table(name), fences[name]
-            assigned = (table.column(each).id for each in effects.assigned)
+            assigned = sorted(table.column(each).id for each in effects.assigned)
             fences[name] = replace(fence, columns=tuple(sorted({*fence.columns, *assigned})))
             if effects.assigned or effects.deletes:
                 rows = layout_of(self.session, table).delete(*predicate_of(effects.rows))
-                kind = Kind.DELETE if effects.deletes or footprint.moves_rows(name) else Kind.UPDATE
-                self.lock_rows(replace(rows, shape=replace(rows.shape, kind=kind)))
+                removes = effects.deletes or footprint.moves_rows(name)
+                strength = LockStrength.UPDATE if removes else LockStrength.NO_KEY_UPDATE
+                self._await_locks(rows, strength, has_new_keys=name in dict(footprint.uniques))
+                self._reserve(table, () if removes else assigned, effects.rows)
+        for name in sorted({each.key.table for each in footprint.referencing} - footprint.effects.keys()):
+            parents = layout_of(self.session, forks.table(name)).read(None, ())
+            self._await_locks(parents, LockStrength.KEY_SHARE)
         forks.protect(fences, is_lasting=self.is_serializable)
         yield {name: forks.table(name) for name in fences}
 
@@ -141,7 +175,15 @@ class ForkedChange(LargeChange):
 
     def load_locks(self) -> LoadLocks:
         """Return the row locks for that load."""
-        return LoadLocks(self.dispatcher, self.check, self._work.locker)
+        return LoadLocks(self.dispatcher, self.check, self._work.locker, self._before_upsert)
+
+    def _before_upsert(self, fork: TableSchema, pages: Iterable[Columns]) -> None:
+        self._reserve(fork, (), None)
+        if (locks := self.forks.row_locks(fork)) is not None:
+            hashes, seed = HashBag(), self._work.sender.seed() >> 8
+            for page in pages:
+                hashes.add(hashes_of([page[name] for name in fork.declared_key], seed))
+            locks.note_rows(fork.declared_key, hashes, seed)
 
     # `PrivateTables`.
 
@@ -184,7 +226,7 @@ class ForkedChange(LargeChange):
     # The end.
 
     def mark_sent(self) -> None:
-        """Raise if the statement has been cancelled. Afterwards, a cancellation aborts the transaction."""
+        """Raise if the statement has been cancelled. Afterwards, a cancellation needs a rollback."""
         self.forks.is_writing = True
         self.check()
 
@@ -201,7 +243,7 @@ class ForkedChange(LargeChange):
         if isinstance(error, ConflictError):
             work.abort(without_frames(error))
         elif error is not None and self.forks.is_writing and may_have_applied(error):
-            work.abort(RefusedError(TOO_LATE))
+            _require_rollback(work)
         for name, key, is_gained in self._deferred if error is None else ():
             work.enforcement.deferred.add(name, key, {ALL_ROWS: is_gained})
         try:
@@ -224,9 +266,17 @@ class ForkedChange(LargeChange):
             del self._work
 
 
+def _require_rollback(work: ForkingOwner) -> None:
+    """Refuse statements after a write of unknown outcome. It has not changed the fork of any savepoint."""
+    forks = work.use_forks()
+    was_writing, forks.is_writing = forks.is_writing, False  # Both the worker and its caller report it.
+    if was_writing and work.fatal is None:
+        work.overdue = work.fatal = RefusedError(TOO_LATE)
+
+
 @contextmanager
 def forked_change(
-    work: Workspace, table: TableSchema, timeout_s: float, check: Check
+    work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check
 ) -> Iterator[ForkedChange]:
     """Run a statement in a ``with`` block. The caller keeps the transaction's other statements waiting."""
 
@@ -250,7 +300,7 @@ def forked_change(
         change.check = check
 
 
-def in_worker(work: Workspace, table: TableSchema, action: Callable[[ForkedChange], T]) -> Steps[T]:
+def in_worker(work: ForkingOwner, table: TableSchema, action: Callable[[ForkedChange], T]) -> Steps[T]:
     """Run a statement for steps, which must not block. Later statements wait even if it is cancelled."""
     done, is_cancelled = Future[T](), False
 
@@ -272,7 +322,7 @@ def in_worker(work: Workspace, table: TableSchema, action: Callable[[ForkedChang
         is_cancelled = True
         done.cancel()
         if forks.is_writing:
-            work.fatal = work.fatal or RefusedError(TOO_LATE)
+            _require_rollback(work)
         raise
     work.busy = None
     return done.result()

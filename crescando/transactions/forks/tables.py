@@ -13,7 +13,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -26,14 +26,12 @@ from crescando.schema import Fence, TableSchema
 from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.fences import NOTHING, everything, fence_for, united
 from crescando.transactions.forks.idleness import IdleWatch
+from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.row_locks import ForkLocks
 from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.versions import bound_to, has_same_definition
-
-if TYPE_CHECKING:
-    from crescando.transactions.workspace import Workspace
 
 T = TypeVar("T")
 
@@ -49,14 +47,16 @@ class ForkedTables:
         The `stable_id` of the tables that storage is known to be able to fork.
     """
 
-    def __init__(self, work: Workspace, draft: Draft) -> None:
-        self._work: Workspace = weakref.proxy(work)
+    def __init__(self, work: Owner, draft: Draft) -> None:
+        self._work: Owner = weakref.proxy(work)
         self.draft, self.watch = draft, IdleWatch(work)
         self.is_writing = False
         self.supported: set[int] = set()
         self._lasting: dict[int, Fence] = {}
         self._passing: dict[int, Fence] = {}
         """The fences of the current statement."""
+        self._reserved: dict[int, dict[int, Fence]] = {}
+        """By table and by fork, the parts of `Fence.reserved`."""
         self._row_locks: dict[int, ForkLocks] = {}
 
     def current(self, table: TableSchema) -> TableSchema:
@@ -137,6 +137,12 @@ class ForkedTables:
         self._extend(fences, self._lasting if is_lasting else self._passing)
         self._set_fences()
 
+    def reserve(self, fork: TableSchema, fence: Fence) -> None:
+        """Extend `Fence.reserved`, until a rollback discards this fork."""
+        parts = self._reserved.setdefault(fork.shared_id, {})
+        parts[fork.id] = united([parts.get(fork.id, NOTHING), fence])
+        self._set_fences()
+
     def _extend(self, fences: Mapping[str, Fence], known: dict[int, Fence]) -> None:
         for name, fence in fences.items():
             if (key := self.table(name).shared_id) in self.draft.fenced_ids():
@@ -145,6 +151,8 @@ class ForkedTables:
     def _set_fences(self) -> None:
         parts = self._lasting, self._passing
         fences = {key: united([each.get(key, NOTHING) for each in parts]) for key in self.draft.fenced_ids()}
+        for key in fences.keys() & self._reserved.keys():
+            fences[key] = replace(fences[key], reserved=united(self._reserved[key].values()))
         self.draft.set_fences(fences)
 
     def row_locks(self, table: TableSchema) -> ForkLocks | None:
@@ -175,7 +183,7 @@ class ForkedTables:
                 self._extend({x: stopped[x] for x in names[:index] if x in stopped}, self._lasting)
                 raise
             if (locks := self.row_locks(self.table(name))) is not None:
-                locks.fork, locks.examined = self.table(name).id, set()
+                locks.before_writing(self.table(name).id)
             if overlay is not None:
                 overlay.forget_locks()
         self._passing = passing
@@ -229,8 +237,10 @@ class ForkedTables:
             x: y for x, y in self._lasting.items() if x in draft.catalog.stored and not y.is_empty
         }
         draft.release_unused(self._lasting)
-        self._set_fences()
         forks = {each.origin: each.id for each in draft.catalog.current().values() if each.origin >= 0}
+        for key, parts in self._reserved.items():  # The ids of a table's forks ascend.
+            self._reserved[key] = {fork: each for fork, each in parts.items() if fork <= forks.get(key, -1)}
+        self._set_fences()
         for key, locks in list(self._row_locks.items()):
             if key not in draft.catalog.stored:
                 locks.holder.set_implicit(key, None)

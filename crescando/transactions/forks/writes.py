@@ -79,8 +79,8 @@ def _in_storage(change: ForkedChange, write: Request, *, may_give_up: bool) -> W
                 break
             change.wait(guard.raise_cause(change.dispatcher))
     outcome = WriteOutcome(position_of(sent), sent.result().counts)
-    if write.shape.assignments and (locks := change.forks.row_locks(fork)) is not None:
-        locks.note_update(write)
+    if (locks := change.forks.row_locks(fork)) is not None:
+        locks.note_write(write)
     return outcome
 
 

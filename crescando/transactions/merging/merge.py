@@ -98,6 +98,9 @@ class LargeChange(SchemaChange):
                 fenced = stack.enter_context(self.locking(tables))
             yield fenced
 
+    def before_commit(self, changes: TableChanges, seed: int) -> None:
+        """Let a transaction keep the changed rows locked. `seed` is that of their hashes."""
+
     def defers(self, table: TableSchema, key: ForeignKey | Unique, *, is_gained: bool = True) -> bool:
         """Return whether a transaction verifies a key later. Values are gained, or lost by its parent."""
         return False
@@ -227,6 +230,8 @@ class Merge:
         self._pins.close()  # It would keep the replaced arrays.
         staged = [each for each in self._changes.values() if each.staged.n_rows] or [target]
         writes = [each.request() for each in staged]
+        for each in staged:
+            change.before_commit(each, self._seed)
         supplied = {key: value for key, value in target.identity_keys.items() if key in self.supplied}
         claims = Claims(change.backend, keys_by_id(target.table, supplied), change.session.current_values)
         with ExitStack() as stack:

@@ -94,14 +94,14 @@ def test_a_repeated_long_value_stays_within_the_limit(limited, value, length):
 
 @pytest.mark.slow
 @needs_proc
-def test_a_refused_write_can_be_retried_after_a_savepoint(limited):
+def test_a_rollback_to_a_savepoint_frees_a_large_write(limited):
     running, opened = limited
     opened.execute("CREATE TABLE orders (id bigint PRIMARY KEY, v bigint)")
     opened.execute("INSERT INTO orders SELECT n, n FROM generate_series(1, 1000000) n")
     with opened.transaction():
         for statement in ["DELETE FROM orders", "UPDATE orders SET v = 0"] * 3:
-            with pytest.raises(psycopg.errors.OutOfMemory), opened.transaction():
-                opened.execute(statement)
+            with opened.transaction(force_rollback=True):
+                assert opened.execute(statement).rowcount == 1_000_000
         opened.execute("DELETE FROM orders WHERE id <= 20000")
     assert opened.execute("SELECT count(*) FROM orders").fetchone() == (980_000,)
     assert running.take_peak() < PEAK_BYTES_MAX

@@ -1,0 +1,61 @@
+"""What forks need of their transaction."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.promise import Waitable
+from crescando.client.futures.waiting import Steps
+from crescando.schema import TableSchema
+from crescando.transactions.drafts.draft import Draft
+from crescando.transactions.ending import Ending
+from crescando.transactions.enforcement import Enforcement
+from crescando.transactions.lock_modes import LockMode
+from crescando.transactions.locks import Locker
+from crescando.transactions.mode import Mode
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.sender import Sender
+from crescando.transactions.table_locks import TableLocks
+
+
+class Owner(Protocol):
+    """A part of `workspace.Workspace`, which describes the members."""
+
+    home: Dispatcher
+    backend: Backend
+    sender: Sender
+    mode: Mode
+    overlays: dict[str, Overlay]
+    locker: Locker | None
+    draft: Draft | None
+    ending: Ending | None
+    busy: Waitable | None
+    fatal: Exception | None
+    overdue: Exception | None
+    needs_snapshot: bool
+
+    @property
+    def table_locks(self) -> TableLocks:
+        """Its table locks."""
+
+    @property
+    def enforcement(self) -> Enforcement:
+        """Its constraints."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a large statement is running."""
+
+    def overlay_of(self, schema: TableSchema) -> Overlay:
+        """Return a table as it sees it."""
+
+    def await_table(self, schema: TableSchema | None, mode: LockMode) -> Steps[None]:
+        """Lock a table for a statement."""
+
+    def take_snapshot(self) -> Steps[None]:
+        """Take or advance its snapshot."""
+
+    def abort(self, error: Exception) -> None:
+        """End it."""
