@@ -129,6 +129,8 @@ class ReplicaScan(DirectScan, gc=False, eq=False, kw_only=True):
         for each in self.executions:
             if each.is_done and each.results is None:
                 self.failure = each.failure
+                for other in self.executions:
+                    other.end()  # It may be building an index, for which the logged read would wait.
                 self.decline()
                 return True
             work, is_done = work + each.work, is_done and each.is_done

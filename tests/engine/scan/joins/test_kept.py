@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import ExitStack
+from copy import copy
 from random import Random
 from unittest.mock import patch
 
@@ -9,9 +10,11 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.composition.readers import ReplicaScan
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.joins import kept, translations
+from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.joins import InPlace, Scanned
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.states import ALIVE, TableState
@@ -222,3 +225,17 @@ def test_an_abandoned_refresh_blocks_no_later_join(shop):
         assert handle.result().rows() == [(len(shop.rows),)]
         assert is_right(shop.store, shop.rows, "d.id = f.id")
     assert not scans.called
+
+
+def test_a_declined_statement_ends_the_refreshes_of_its_other_reads(shop):
+    with spy(Execution, "proceed") as proceed, spy(kept.KeptIndexes, "covering") as covering:
+        assert is_right(shop.store, shop.rows, "d.id = f.id")
+    (joining,), (indexes, *arguments) = proceed.call_args.args, covering.call_args.args
+    failed = copy(joining)
+    indexes.clear()
+    failed.results, joining.is_done, joining._steps = None, False, indexes.covering(*arguments)
+    next(joining._steps)
+    assert indexes._writers
+
+    assert ReplicaScan(executions=[failed, joining]).settle()
+    assert not indexes._writers
