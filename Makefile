@@ -35,7 +35,8 @@ PLACEMENT_TESTS := tests/transactions tests/query/writes tests/client/bulk tests
 	$(patsubst %,tests/cluster/test_%.py,feeds load_nulls loads) \
 	$(call SERVER_TESTS,constraints copy ddl_transactions locked_rows locks writes)
 
-BRANCH_TESTS := tests/query/writes tests/query/ddl tests/transactions/constraints tests/engine/scan/programs/reuse \
+BRANCH_TESTS := tests/query/writes tests/query/ddl tests/transactions tests/engine/scan/programs/reuse \
+	tests/interrupts tests/durability/test_power_failures.py \
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
 	$(patsubst %,tests/cluster/test_%.py,alteration feeds) $(call SERVER_TESTS,ddl_rollback ddl_transactions writes)
 

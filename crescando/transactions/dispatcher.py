@@ -800,14 +800,21 @@ class TransactionDispatcher(Dispatcher):
     def verify_steps(self) -> Steps[None]:
         """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
         fatal, is_consistent = self._work.fatal, self._sender.snapshot is not None
-        self.rollback()
+        must_verify = fatal is None and self.is_retried and not (self._home.is_closed or is_consistent)
+        try:
+            forks, is_running = self._work.forks, self._queue or self._work.is_busy
+            if (
+                must_verify
+                and forks is not None
+                and not (self._is_ended or is_running or self.mode.is_read_committed)
+            ):
+                # The rollback drops the forks.
+                yield from forks.draft.rows.validate(list(self._work.overlays.values()), is_complete=True)
+        finally:
+            self.rollback()
         if isinstance(fatal, (ConflictError, SnapshotExpiredError)):
             raise copied_error(fatal)
-        if (
-            fatal is None
-            and self.is_retried
-            and not (self._home.is_closed or is_consistent or self.has_schema_changes)
-        ):
+        if must_verify and not self.has_schema_changes:
             yield from complete(self._work, has_writes=False)
 
     def timed_out(self, error: DeadlineError) -> DeadlineError:

@@ -117,6 +117,18 @@ def test_serializable_detects_write_skew(store):
     assert total(store) == 0
 
 
+def test_an_exception_propagates_only_after_consistent_reads(store):
+    def function(tx):
+        first = total(tx)
+        if not first:
+            store.sql("UPDATE t SET n = 1 WHERE id = 0")
+        tx.sql(ODD)
+        raise KeyError(total(tx) - first)
+
+    with pytest.raises(KeyError, match=str(10 * HALF)):
+        store.run_transaction(function)
+
+
 def test_changed_rows_are_locked_until_a_rollback_to_a_savepoint(store):
     with store.begin(locks=True) as tx, store.subsession().begin(locks=True) as other:
         tx.sql("SAVEPOINT before")

@@ -95,6 +95,7 @@ def test_real_signals_apply_nothing_twice(store, tmp_path, name):
     interrupt_at_random(Writer(store, tmp_path, name), 15, Random(0))
 
 
+@pytest.mark.real_thresholds
 def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch):
     monkeypatch.setattr(ClientDriver, "hand_over", lambda _, work: work())
     store = crescando.open(timeout_s=5)

@@ -205,6 +205,7 @@ def test_without_a_level_only_writes_before_the_last_read_conflict(store, kind, 
         assert tx.commit() is None
 
 
+@pytest.mark.real_thresholds
 def test_read_committed_sees_new_commits_and_validates_only_its_writes(store):
     with store.begin(isolation="read committed") as tx:
         assert (one(tx, TOTAL), one(tx, "SELECT n FROM t WHERE id = 1")) == (100, 1)

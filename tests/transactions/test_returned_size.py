@@ -121,6 +121,7 @@ def test_pipelined_writes_are_measured_in_order(store, verdicts):
 
 
 @pytest.mark.parametrize("returning", ["n", "n, body"], ids=["the table fits", "each write fits"])
+@pytest.mark.real_thresholds
 def test_pipelined_writes_are_measured_together(store, verdicts, returning):
     table = store.table("t")
     claim = table.prepare_update("id % 100 = ?", {"n": crescando.col("n") + 1}, returning=returning)

@@ -182,6 +182,7 @@ def after_a_lender(store, monkeypatch, statements, interfere=None):
     ],
 )
 @pytest.mark.own_placement("a change of the partition key waits for its row", under="tenant")
+@pytest.mark.real_thresholds
 def test_a_borrower_learns_nothing_before_the_lender_has_committed(store, monkeypatch, statements, expected):
     assert after_a_lender(store, monkeypatch, statements) == expected
 
@@ -191,6 +192,7 @@ def test_a_borrower_learns_nothing_before_the_lender_has_committed(store, monkey
     [([], (False, 1), 101), (["SELECT euro FROM accounts WHERE id = 0"], (True, ConflictError), 100)],
 )
 @pytest.mark.own_placement("a change of the partition key waits for its row", under="tenant")
+@pytest.mark.real_thresholds
 def test_a_borrower_keeps_nothing_of_a_lender_that_fails(store, monkeypatch, query, expected, euro):
     interfere = "UPDATE accounts SET euro = 7 WHERE id = 1"
     assert after_a_lender(store, monkeypatch, [INCREMENT, *query], interfere) == expected
@@ -346,6 +348,7 @@ def test_a_lock_of_another_client_counts_although_it_changes_nothing(n_storages,
         ("INSERT INTO bag VALUES (1, 1)", True, [(1, 0), (1, 1), (2, 0)]),
     ],
 )
+@pytest.mark.real_thresholds
 def test_a_commit_without_a_key_validates_the_rows_that_equal_its_own(store, change, conflicts, rows):
     store.sql("DROP TABLE IF EXISTS bag")
     store.sql("CREATE TABLE bag (id INT, n INT)")

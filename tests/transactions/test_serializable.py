@@ -250,6 +250,7 @@ def test_a_function_that_outlives_its_deadline_writes_nothing(store):
     assert (caught.value.applied, held(store)) == ("no", {1: 50, 2: 0})
 
 
+@pytest.mark.real_thresholds
 def test_many_keyed_statements_are_compacted_and_a_commit_is_limited_by_bytes(store, monkeypatch):
     with store.begin() as tx:
         table = tx.table("t")

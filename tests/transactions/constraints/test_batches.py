@@ -52,6 +52,7 @@ def in_prepared_batch(store, moves):
 
 
 @pytest.mark.parametrize("run", [in_sql_many, in_write_batch, in_prepared_batch])
+@pytest.mark.real_thresholds
 def test_a_change_that_a_later_statement_undoes_still_triggers_actions(store, run):
     store.sql("CREATE TABLE roots (id INT PRIMARY KEY CHECK (id > 0))")
     store.sql("CREATE TABLE nodes (root INT REFERENCES roots ON UPDATE SET NULL)")
@@ -93,6 +94,7 @@ def test_the_rows_of_a_batch_may_reference_later_ones(store):
         ("DELETE FROM roots WHERE id = ?", lambda n: (n,)),
     ],
 )
+@pytest.mark.real_thresholds
 def test_the_statements_of_a_batch_share_their_reads(store, monkeypatch, statement, parameters):
     store.sql("CREATE TABLE roots (id INT PRIMARY KEY, u INT UNIQUE)")
     store.sql("CREATE TABLE nodes (id INT PRIMARY KEY, root INT REFERENCES roots ON DELETE CASCADE)")
@@ -195,6 +197,7 @@ def test_a_proposed_row_is_checked_before_its_conflict(store, statement):
 
 
 @pytest.mark.parametrize("action", ACTIONS)
+@pytest.mark.real_thresholds
 def test_truncate_in_a_transaction_ignores_the_keys_between_its_tables(store, monkeypatch, action):
     store.sql("CREATE TABLE roots (id INT PRIMARY KEY, node INT NOT NULL, next INT NOT NULL)")
     store.sql(
