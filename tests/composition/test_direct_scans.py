@@ -295,6 +295,9 @@ class Work:
     def __init__(self, total):
         self.total = total
 
+    def end(self):
+        self.is_done = True
+
     def cancel(self):
         pass
 
