@@ -46,6 +46,8 @@ def test_only_a_load_after_changes_causes_a_search_for_unused_strings(loaded, ro
 
 def test_only_a_list_of_keys_that_recurs_builds_the_key_index(loaded):
     query = "SELECT name, rank() OVER (ORDER BY id) FROM items WHERE id IN (?, ?)"
+    # A read that arrives while the load is still ending can take the log, which uses the index.
+    assert loaded.sql("SELECT count(*) FROM items WHERE name = ''").rows() == [(0,)]
     with spy(Locator, "_build") as builds:
         for n in range(3 * executors.SCANS_PER_INDEX):
             assert loaded.sql(query, (n, -1)).rows() == [(str(n), 1)]
