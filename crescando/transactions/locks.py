@@ -167,7 +167,7 @@ class ImplicitLocks(Protocol):
     examined: set[Name]
 
     def examine(self, requester: Locker, names: Sequence[Name]) -> Steps[None]:
-        """Give the holder those of some locks that are its own."""
+        """Grant the holder those of some locks that are its own."""
 
     def await_change(self, waiter: Locker, has_changed: Callable[[], bool]) -> Steps[None]:
         """Wait until the holder may have narrowed its fence, unless the table `has_changed` already."""

@@ -162,7 +162,7 @@ class ForkedTables:
     # Forks.
 
     def fork(self, names: Iterable[str], *, may_give_up: bool) -> None:
-        """Give tables forks that include their buffered writes, and that no savepoint needs."""
+        """Create forks of tables that include their buffered writes, and that no savepoint needs."""
         names, overlays, passing = self._with_dependents(names), self._work.overlays, dict(self._passing)
         for name in names:
             self.hold(name, LockMode.ROW_EXCLUSIVE, may_give_up=may_give_up)

@@ -16,7 +16,7 @@ RECODED_ROWS = 1 << 16
 
 
 def replace_rows(table: ScanTable, source: ScanTable, main: ScanTable | None) -> None:
-    """Give a table the rows of `source`. For a shadow table, `main` is its main table."""
+    """Replace the rows of a table by those of `source`. For a shadow table, `main` is its main table."""
     table.upkeep.cancel()
     table.cancel_compaction()
     # Staged rows have the codes of their table, and a shadow needs those of its main table.
