@@ -962,7 +962,8 @@ class Storage:
             self._needs_upkeep,
         )
         self._cycle_budget = None
-        measures = self.memory.begin_cycle(0, now_s, is_forced=bool(self.transfers.receiving))
+        begins_write = any(not job.spent_s for job in maintenance.preparations.running)
+        measures = self.memory.begin_cycle(0, now_s, is_forced=begins_write or bool(self.transfers.receiving))
         return CycleWork(
             (),
             self.executed,

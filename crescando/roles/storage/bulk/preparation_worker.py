@@ -16,6 +16,9 @@ from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
 
+ROOM_SHARE = 0.95
+"""A write leaves the rest of the free memory to other clients."""
+
 STEP_S_MAX = 0.05
 """A branch computes fewer rows at a time if they would take longer."""
 
@@ -74,7 +77,8 @@ class PreparationJob:
         self._grows_table = self._needs_branch or any(each.shape.computes_strings for each in writes)
         self._branch: Branch | None = None
         self._earlier_bytes = 0
-        self._first_room: int | None = None
+        self._expected_bytes = 0
+        self._limit: int | None = None
 
     def close(self) -> None:
         """Free its branch."""
@@ -89,10 +93,12 @@ class PreparationJob:
             if budget.allows(is_first=True):
                 budget.spend(partial(self._measure, engine, work))
             return
-        if self._first_room is None:
-            self._first_room = room
+        if room is not None:
+            # The first measurement may be outdated, and other writes may have taken room since.
+            available = int(ROOM_SHARE * (room + self._expected_bytes))
+            self._limit = available if self._limit is None else min(self._limit, available)
         self.state, is_first, reservation = "unprepared", True, engine.reservation()
-        limit = 0 if room == 0 else self._first_room  # Other writes may have taken the room.
+        limit = 0 if room == 0 else self._limit
 
         def step() -> None:
             guard.call_with(guard.GUARD, _MemoryGuard(reservation), self._step, engine, limit)
@@ -141,6 +147,7 @@ class PreparationJob:
         expected = string_bytes + (0 if is_ready else branch.step_bytes)
         if self._needs_branch:
             expected += branch.n_bytes
+        self._expected_bytes = expected if self._needs_branch else expected + branch.n_bytes
         if room is not None and expected > max(room, UNCHECKED_BYTES):
             total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
             self._refuse(total, room)
