@@ -16,7 +16,6 @@ NO_THRESHOLDS = {
     "ASSUMED_ROWS": "an estimate",
     "_ROWS_PER_KEY": "an estimate",
     "WARNED_ROWS": "adds only a warning",
-    "BATCH_ROWS_MAX": "a documented limit",
     "_ROWS_MAX": "prevents an overflow",
     "_ALL_ROWS": "prevents an overflow",
     "VECTOR_ROWS": "a property of DuckDB",

@@ -45,7 +45,7 @@ LOWERED = {
     "query.execute.joins.tree": {"_ARMS_MAX": 3},
     "query.execute.query_handle": {"INLINE_ROWS_MAX": 4},
     "query.rewrite.flattening": {"_NODES_MAX": 32},
-    "query.writes.insert": {"BUFFERED_ROWS_MAX": 4},
+    "transactions.write_paths": {"OWN_ROWS": 4},
     "query.writes.lookup_join": {"SOURCE_ROWS_MAX": 8},
     "query.writes.quantified": {"_BRANCHES_MAX": 2},
     "engine.scan.executors": {"PROGRAM_ROWS_MIN": 2},

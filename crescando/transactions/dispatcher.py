@@ -17,7 +17,7 @@ from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.batches import rows_of, writes_of
+from crescando.client.execution.batches import writes_of
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import DdlWaits, ddl_waits
@@ -40,7 +40,6 @@ from crescando.errors import (
     TableInUseError,
     TransactionTooLargeError,
 )
-from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
@@ -250,12 +249,9 @@ class TransactionDispatcher(Dispatcher):
             draft.record_index(add(table))
             return True
 
-    def has_room(self, n_rows: int, n_bytes: int) -> bool:
-        """Return whether buffering these rows leaves most of the commit to later statements."""
-        writes = [each for overlay in self._work.overlays.values() for each in overlay.log]
-        n_rows += sum(map(rows_of, writes))
-        n_bytes += sum(bytes_of_all(getattr(x.parameters, "values", x.parameters)) for x in writes)
-        return n_rows <= write_paths.BUSY_ROWS and 4 * n_bytes <= self.backend.request_bytes_max
+    def buffered_writes(self) -> list[Request]:
+        """Return the writes that its commit would send."""
+        return [each for overlay in self._work.overlays.values() for each in overlay.log]
 
     def can_load(self, table: TableSchema, *, may_copy: bool = False) -> bool:
         """Return whether a bulk load can join the transaction, which `may_copy` tables for it."""
@@ -689,6 +685,14 @@ class TransactionDispatcher(Dispatcher):
                 return [outcome]
             parts = [[outcome]]
         steps = self._runner.run(None, parts, sources, True)
+        return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
+
+    def load_steps(
+        self, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[WriteOutcome]]:
+        """Like `write_steps`, for inserts that take the large path."""
+        self.has_written = True
+        steps = self._runner.write_by_size(None, parts, sources, True)
         return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
 
     def truncate(self, tables: Sequence[TableSchema]) -> StatementFlight:

@@ -181,7 +181,7 @@ class StatementRunner:
             overlay, parts = self._redirected(overlay, parts)
         schema, is_write = parts[0][0].schema, parts[0][0].shape.kind is not Kind.READ
         assert schema is not None
-        run = self._write_by_size if is_write else self.run
+        run = self.write_by_size if is_write else self.run
         try:
             if overlay is not None and self._work.overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
@@ -222,7 +222,7 @@ class StatementRunner:
             return None, [list(map(self._work.redirected, each)) for each in parts]
         return overlay if overlay in self._work.overlays.values() else None, parts
 
-    def _write_by_size(
+    def write_by_size(
         self, overlay: Overlay | None, parts: list[list[Request]], sources: Sequence[Rebindable], _: bool
     ) -> Steps[list[Any]]:
         """Like `run`, for a write that may need the large path; see `write_paths`."""

@@ -13,6 +13,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.preparation import SizeEstimate
 from crescando.client.futures.waiting import Steps
 from crescando.errors import TransactionTooLargeError
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 
@@ -21,6 +22,12 @@ LARGE_ROWS = 10_000
 
 INSERTED_ROWS = 10_000
 """The same for an insert of rows that the client already has."""
+
+REQUEST_ROWS = 1 << 16
+"""Outside a transaction, a larger INSERT is a load, and fails as a whole instead of rejecting single rows."""
+
+OWN_ROWS = 256
+"""A transaction loads a larger query result into a table that it has created, since that needs no fork."""
 
 BUFFERED_ROWS = 1 << 15
 """A transaction moves its buffered writes to a table's fork once they have so many rows."""
@@ -45,6 +52,18 @@ def is_large_insert(parts: Sequence[Sequence[Request]]) -> bool:
         return False
     is_uniform = all(each.shape == first.shape for writes in parts for each in writes)
     return is_uniform and not first.shape.returning
+
+
+def fits_request(dispatcher: Dispatcher, n_rows: int, n_bytes: int) -> bool:
+    """Return whether the rows of an INSERT can be sent as one request."""
+    return n_rows <= REQUEST_ROWS and 2 * n_bytes <= dispatcher.backend.request_bytes_max
+
+
+def fits_buffer(dispatcher: Dispatcher, buffered: Sequence[Request], n_rows: int, n_bytes: int) -> bool:
+    """Return whether a transaction could buffer further rows, and leave most of its commit to later ones."""
+    n_rows += count_rows([buffered])
+    n_bytes += sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in buffered)
+    return n_rows <= BUSY_ROWS and 4 * n_bytes <= dispatcher.backend.request_bytes_max
 
 
 def count_rows(parts: Sequence[Sequence[Request]]) -> int:

@@ -3,8 +3,10 @@
 import gc
 import shutil
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import nullcontext
 from random import Random
 
+import numpy as np
 import pytest
 
 import crescando
@@ -22,8 +24,9 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
-from crescando.transactions import passage, write_paths
-from crescando.transactions.forks import idleness
+from crescando.transactions import fences, passage, write_paths
+from crescando.transactions.drafts.rows import FLUSHED_MAX
+from crescando.transactions.forks import idleness, row_locks
 from crescando.transactions.forks.statement import ForkedChange
 from tests.cluster.test_large_writes import eventually, statements
 from tests.cluster.test_merges import JOINED, filled, is_tidy, one
@@ -424,3 +427,74 @@ def test_a_commit_that_omits_the_fork_is_found(store, pool, monkeypatch):
         passage.Passage, "added_to", lambda x, commit: added_to(x._replace(writes=[]), commit)
     )
     assert lost_increments(store, pool, 15) > 0
+
+
+@both_modes
+def test_an_insert_with_constraints_can_exceed_a_message(store, locks):
+    n_rows = write_paths.BUSY_ROWS + 1
+    store.sql("CREATE TABLE c (id SERIAL PRIMARY KEY, u BIGINT UNIQUE, t BIGINT REFERENCES t, s TEXT)")
+    rows = {
+        "u": np.arange(n_rows),
+        "t": np.arange(n_rows) % N_ROWS,
+        "s": [f"{n:0260}" for n in range(n_rows)],
+    }
+    with store.subsession() as session:
+        session._dispatcher.locking.is_default = locks
+        with pytest.raises(ConstraintError, match="c_t_fkey"):
+            session.table("c").insert({**rows, "t": rows["t"] + 1}).result()
+        assert session.table("c").insert(rows).result().affected == n_rows
+        session.sql("INSERT INTO c (u) VALUES (-1)")
+    assert one(store, "SELECT count(DISTINCT id) FROM c") == (n_rows + 1,)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_subquery_that_no_predicate_can_hold_is_merged(store, in_transaction):
+    store.sql("CREATE TABLE f AS SELECT CAST(id AS DOUBLE) AS x, CAST(-id AS DOUBLE) AS y FROM t")
+    with store.begin() if in_transaction else nullcontext(store) as writer:
+        assert (
+            writer.sql("DELETE FROM f WHERE (x, y) IN (SELECT x, y FROM f WHERE x < 9000)").affected == 9000
+        )
+    assert one(store, "SELECT min(x) FROM f") == (9000,)
+
+
+def test_a_commit_flushes_many_buffered_writes_to_the_fork(store):
+    n_writes = 2 * FLUSHED_MAX + 1
+    with store.begin() as tx:
+        tx.sql(ODD)
+        for key in range(n_writes):
+            tx.sql("UPDATE t SET n = n + 1 WHERE id = ?", [key])
+    assert total(store) == 10 * HALF + n_writes
+
+
+def test_a_fence_with_too_many_predicates_covers_all_rows(store, pool, monkeypatch):
+    monkeypatch.setattr(fences, "UNION_BYTES_MAX", 10)
+    other, outside = store.session("other"), "UPDATE t SET n = n + 1 WHERE id = 0"
+    with store.begin() as tx:
+        tx.sql(ODD)
+        other.sql(outside)
+        tx.sql(f"{ODD} AND id > 0")
+        written = pool.submit(other.sql, outside)
+        assert is_waiting(written)
+    written.result()
+    assert total(store) == 20 * HALF + 2
+
+
+def test_rows_stay_locked_after_their_examination_is_forgotten(store, monkeypatch):
+    monkeypatch.setattr(row_locks, "EXAMINED_MAX", 2)
+    locking = "SELECT n FROM t WHERE id = ? FOR UPDATE NOWAIT"
+    with store.begin(locks=True) as tx:
+        tx.sql(ODD)
+        for key in [*range(0, 10, 2)] * 2:
+            with store.begin(locks=True) as other:
+                assert other.sql(locking, [key]).rows() == [(0,)]
+                with pytest.raises(LockNotAvailableError):
+                    other.sql(locking, [key + 1])
+
+
+@quick_cases(every=2)
+def test_a_loaded_write_batch_counts_each_insert(store):
+    store.sql("CREATE TABLE c (s TEXT UNIQUE)")
+    with store.write_batch() as batch:
+        parts = range(5000), range(5000, 12_000)
+        handles = [batch.table("c").insert([(f"{n:04000}",) for n in each]) for each in parts]
+    assert [each.result().affected for each in handles] == [5000, 7000]

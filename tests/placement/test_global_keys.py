@@ -17,7 +17,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.client.bulk.tickets import LoadOutcome
 from crescando.errors import ConflictError, ConstraintError, CrescandoError, LoadConflictError
-from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions import write_paths
 from tests.branches import large_loads
 from tests.scale import FULL, quick_cases
 
@@ -274,7 +274,8 @@ def test_a_load_moves_rows_of_any_types(engine):
 
 @pytest.mark.parametrize("key", ["id", "n"])
 def test_a_transaction_loads_into_its_own_table_by_the_current_key(store, key, monkeypatch):
-    monkeypatch.setattr(TransactionDispatcher, "has_room", lambda *_: False)
+    monkeypatch.setattr(write_paths, "fits_buffer", lambda *_: False)
+    monkeypatch.setattr(write_paths, "fits_request", lambda _, n_rows, __: n_rows <= write_paths.OWN_ROWS)
     with store.subsession(dialect="postgres") as session:
         session.sql("BEGIN")
         session.sql(

@@ -17,9 +17,9 @@ from crescando.client.execution.handles import ReadHandle
 from crescando.engine.statement.shape import with_options
 from crescando.query import executor
 from crescando.query.ddl.rendering import create_table_statement
-from crescando.query.writes import insert
 from crescando.query.writes.subqueries import Subqueries
 from crescando.sql.lexer import TOKENS_MAX
+from crescando.transactions import write_paths
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
 
@@ -190,7 +190,7 @@ def test_failure_in_returning_reports_that_the_write_took_effect(store):
 
 
 def test_large_inserts_take_effect_at_one_position(store):
-    n = insert.BATCH_ROWS_MAX
+    n = write_paths.REQUEST_ROWS
     assert 4 * n > TOKENS_MAX
     written = store.sql("INSERT INTO t (id) VALUES " + ",".join(f"({3 + each})" for each in range(n)))
     assert (written.affected, len(written.positions)) == (n, 1)

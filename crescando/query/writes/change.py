@@ -13,6 +13,7 @@ from crescando.engine import preparing
 from crescando.errors import (
     MemoryFullError,
     NotSupportedError,
+    PredicateError,
     ReadFailedError,
     RowsRejectedError,
     TypeMismatchError,
@@ -33,6 +34,8 @@ from crescando.query.writes.terms import RequestTerms
 from crescando.transactions import write_paths
 from crescando.transactions.layout import layout_of
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+
+_TOO_COMPLEX = "54001"
 
 
 class UpdateOrDelete(WritePlan):
@@ -61,7 +64,16 @@ class UpdateOrDelete(WritePlan):
         """See `WritePlan.run_with_results`. A list of very many constants is slower than a merge."""
         is_large = any(isinstance(x, Answer) and len(x) >= preparing.LARGE_ROWS for x in values.values())
         if not is_large or needs_own_snapshot(run, self.schema):
-            return super().run_with_results(run, params, values)
+            try:
+                return super().run_with_results(run, params, values)
+            except PredicateError as error:
+                if error.sqlstate != _TOO_COMPLEX:
+                    raise
+                # The rows of a subquery may have become too large a predicate, which a merge does not need.
+                with confirmed_errors():
+                    if (result := self.merged(run, params, has_alternative=False)) is None:
+                        raise
+                return result
         with confirmed_errors():
             if (result := self.merged(run, params, has_alternative=True)) is not None:
                 return result

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 import numpy as np
 
 from crescando.catalog.constraints import Unique
-from crescando.client.bulk.load import Load
 from crescando.client.bulk.rows import Rows
-from crescando.client.bulk.staged_part import StagedPart
-from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
+from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.answer import Answer
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
@@ -29,20 +27,14 @@ from crescando.client.execution.defaults import (
 )
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
-from crescando.client.execution.outcome import WriteResult
-from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
-    DeadlineError,
-    LoadConflictError,
     MemoryFullError,
     NotSupportedError,
     ReadFailedError,
     RowsRejectedError,
     SqlError,
-    TableChangedError,
-    TransactionTooLargeError,
     TypeMismatchError,
     counted,
 )
@@ -54,8 +46,6 @@ from crescando.expressions.parameters import NOW
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
-from crescando.memory.guard import ClientGuard
-from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Arbiters, Request
 from crescando.query.bind.write_binder import width_mismatch
 from crescando.query.execute.plans import ParamValues, PlanContext
@@ -66,25 +56,16 @@ from crescando.query.sequence_functions import SequenceFunctions
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
+from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.insert_row import SingleRow, cell_value
-from crescando.query.writes.merged import large_change, needs_own_snapshot
+from crescando.query.writes.merged import needs_own_snapshot
 from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
 from crescando.query.writes.subqueries import ROWS
-from crescando.query.writes.table_lock import exclude_writers
 from crescando.query.writes.terms import RequestTerms
-from crescando.schema import TableSchema
 from crescando.sql.clock import current_time
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
-from crescando.types import NAMELESS
-
-BUFFERED_ROWS_MAX = 256
-"""A transaction loads a larger query result into a table that it has created."""
-
-LEASE_S = 300.0
-"""How long the staged rows of a client that has died stay in memory."""
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""
@@ -118,7 +99,8 @@ class InsertPlan(WritePlan):
             if needs_sequence(column) and (at is None or any(row[at] is DEFAULT for row in self._rows))
         }
         """The columns whose defaults wait for a sequence, with their indexes in a row."""
-        self.is_immediate &= len(self._rows) <= BATCH_ROWS_MAX and not (self._numbered or self._has_query)
+        self.is_immediate &= len(self._rows) <= write_paths.REQUEST_ROWS
+        self.is_immediate &= not (self._numbered or self._has_query)
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         self._borders = context.dispatcher.root.backend.borders
         returning = self.order.of_inserted if self.order else self.returning
@@ -342,62 +324,25 @@ class InsertPlan(WritePlan):
         def fits(accepts: SizeTest) -> bool:
             return accepts(len(self._rows), 0) if query is None else query.fits(accepts)
 
-        is_plain, is_small = self.is_plain, fits(self._fits_request)
-        if is_plain and isinstance(transaction := run.dispatcher, TransactionDispatcher):
-            is_small = is_small or fits(transaction.has_room)
-            wants_load = not is_small or (query is not None and self._prefers_load(transaction, query))
-            if wants_load and transaction.can_load(self.schema):
-                return self._load_private(run, transaction, self._batches(run, values, query))
-            if not is_small:
-                return self._load_fork(run, transaction, self._batches(run, values, query))
-        if not is_plain:
+        is_small = fits(partial(write_paths.fits_request, run.dispatcher))
+        if not self.is_plain:
             are_few = fits(lambda n_rows, _: not write_paths.is_large(n_rows))
-            if not (is_small and (are_few or needs_own_snapshot(run, self.schema))):
-                return self._send_merged(run, values, query, is_small=is_small)
+            if is_small and (are_few or needs_own_snapshot(run, self.schema)):
+                return self._send_request(run, values, query)
+            return self._send_merged(run, values, query, is_small=is_small)
+        write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
+        rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
+        if isinstance(transaction := run.dispatcher, TransactionDispatcher):
+            # An engine plug-in may refuse a load that matches rows by a global key.
+            may_be_refused = self.schema.global_key and (write == "upsert" or rule == "keep")
+            if query is not None and not may_be_refused and transaction.can_load(self.schema):
+                is_small = is_small and fits(lambda n_rows, _: n_rows <= write_paths.OWN_ROWS)
+            elif not is_small:
+                is_small = fits(partial(write_paths.fits_buffer, transaction, transaction.buffered_writes()))
         if is_small:
             return self._send_request(run, values, query)
-        with closing(LoadLocks(run.dispatcher, run.check)) as locks:
-            locks.lock_table(self.schema.name)
-            # A load is bound to one schema version and is not resent. A lock changes only the version.
-            current = run.catalog().get(self.schema.name)
-            if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
-                raise TableChangedError
-            return self._load(run, self._batches(run, values, query), locks, self.schema)
-
-    def _load_private(
-        self, run: StatementRun, transaction: TransactionDispatcher, batches: Iterator[TypedRows]
-    ) -> WriteResult:
-        """Load rows into a table that the transaction has created, or else into a copy."""
-        exclude_writers(run, self.schema)
-        loader = transaction.loader(self.schema.name, run.check)
-        if (private := loader.schema(self.schema.name)).columns != self.schema.columns:
-            raise TableChangedError
-        return self._load(run, batches, LoadLocks(loader, run.check), private)
-
-    @confirmed_errors()
-    def _load_fork(
-        self, run: StatementRun, transaction: TransactionDispatcher, batches: Iterator[TypedRows]
-    ) -> WriteResult:
-        """Load rows into the transaction's fork of the table, if the store has forks."""
-        from crescando.transactions.forks.statement import ForkedChange
-        from crescando.transactions.forks.writes import duplicate_key
-
-        require_writable(self.schema)
-        with suppress(UnmergeableError), large_change(run, self.schema) as change:
-            assert isinstance(change, ForkedChange)
-            matches_rows = self._kind is Kind.UPSERT or self.skips_duplicates
-            fork = change.begin_load(self.schema, matches_rows=matches_rows, may_give_up=False)
-            try:
-                with closing(change.load_locks()) as locks:
-                    return self._load(run, batches, locks, fork, change.mark_sent)
-            except LoadConflictError as error:
-                raise duplicate_key(self.schema, error) from None
-        if self.is_exact and transaction.can_load(self.schema, may_copy=True):
-            return self._load_private(run, transaction, batches)
-        raise TransactionTooLargeError(
-            f"with this engine or routing, a transaction can insert only {write_paths.BUSY_ROWS:,} rows or "
-            f"{self._bytes_max >> 22} MiB at a time; insert the rows in parts, or outside the transaction"
-        )
+        load = InsertLoad(run, self.schema, self.column_names, write, rule, self._batches(run, values, query))
+        return load.execute(may_copy=self.is_exact)
 
     def _send_request(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
         if query is not None:
@@ -431,8 +376,8 @@ class InsertPlan(WritePlan):
             if not is_small:
                 raise NotSupportedError(
                     f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more than "
-                    f"{BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB of table {self.schema.name!r}; "
-                    "insert the rows in parts"
+                    f"{write_paths.REQUEST_ROWS:,} rows or {self._bytes_max >> 21} MiB of table "
+                    f"{self.schema.name!r}; insert the rows in parts"
                 ) from None
         return self.rebound(run, run.dispatcher.catalog())._send_request(run, values, query)
 
@@ -445,18 +390,6 @@ class InsertPlan(WritePlan):
     def column_names(self) -> list[str]:
         """The columns of its rows, including those that it fills with defaults."""
         return [column.name for column in self._columns]
-
-    def _fits_request(self, n_rows: int, n_bytes: int) -> bool:
-        return n_rows <= BATCH_ROWS_MAX and 2 * n_bytes <= self._bytes_max
-
-    def _prefers_load(self, transaction: TransactionDispatcher, query: QueryRows) -> bool:
-        """Return whether a transaction should load rows that would also fit into one write."""
-        if query.fits(lambda n_rows, _: n_rows <= BUFFERED_ROWS_MAX):
-            return False
-        if self.schema.global_key and (self._kind is Kind.UPSERT or self.skips_duplicates):
-            # An engine plug-in may refuse a load that matches rows by a global key.
-            return not query.fits(transaction.has_room)
-        return True
 
     def _batches(
         self, run: StatementRun, values: ParamValues, query: QueryRows | None
@@ -476,58 +409,6 @@ class InsertPlan(WritePlan):
                 raise
             n_before += len(page)
             yield rows
-
-    def _load(
-        self,
-        run: StatementRun,
-        batches: Iterator[TypedRows],
-        locks: LoadLocks,
-        schema: TableSchema,
-        before_commit: Callable[[], None] = lambda: None,
-    ) -> WriteResult:
-        dispatcher = locks.dispatcher
-        write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
-        rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
-        job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", self.column_names
-        begin, names = make_begin(
-            schema, job=job, epoch=None, write=write, rule=rule, columns=given, lease_s=LEASE_S
-        )
-        number, _ = run.wait(dispatcher.backend.begin_load(begin))
-        ticket = LoadTicket(
-            number,
-            schema.name,
-            schema.id,
-            schema.version,
-            job,
-            begin.epoch,
-            write,
-            rule,
-            names,
-            LEASE_S,
-            False,
-        )
-        with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
-            locks.watch(part)
-
-            def while_reading() -> None:
-                run.check_query()
-                part._keep_alive()  # A selective query can take longer than the lease to find a page.
-
-            n_rows, guard = 0, ClientGuard(while_reading)
-            try:
-                while (rows := guard.run(next, batches, None)) is not None:
-                    run.check()
-                    # Without `omitted`, since the defaults have been filled in.
-                    part._write_converted(TypedRows(rows.n_rows, rows.definitions, rows.columns), run.left_s)
-                    n_rows += rows.n_rows
-                receipt = part.finish(run.left_s)
-            except DeadlineError:
-                raise run.expired() from None  # Nothing is published before the commit.
-            locks.lock_rows()
-            run.check()
-            before_commit()
-            done = load.commit([receipt], run.left_s)
-        return WriteResult(done.position, n_rows - done.kept, 0, None, (done.position,))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

@@ -33,7 +33,7 @@ from crescando.client.execution.claims import Claims, may_have_applied, stored_k
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.locks import report_wait
-from crescando.client.execution.preparation import Preparation, SizeEstimate
+from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
@@ -51,6 +51,7 @@ from crescando.errors import (
     ReadLostError,
     RefusedError,
     RowsRejectedError,
+    StatementError,
     TableChangedError,
     TransactionTooLargeError,
     TypeMismatchError,
@@ -59,7 +60,7 @@ from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.transactions import growth, returned_size
+from crescando.transactions import growth, returned_size, write_paths
 from crescando.transactions.conflicts import depends_on_rows
 from crescando.transactions.guarded import Guard, guarded_write
 from crescando.transactions.infallible import is_all_or_nothing, may_reject
@@ -81,6 +82,8 @@ WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 CANCELLED = "the statement was cancelled and had no effect"
 
 _ALTERED = "a table that it uses was locked or altered"
+
+_TOO_LARGE = "54000"
 
 _MODE = Mode("read committed")
 """Validates only the reads of the write itself, and takes no snapshot."""
@@ -178,6 +181,7 @@ class AtomicWrite:
     ) -> None:
         self._is_estimated = is_estimated
         self._is_starved = self._has_met_fence = False
+        self._may_fork = True
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
@@ -205,8 +209,6 @@ class AtomicWrite:
         return getattr(self.pending, "is_cancelled", False)
 
     def _plan(self, request: Request) -> None:
-        from crescando.transactions.atomic.inserts import replacements
-
         self._request, self._writes = request, writes_of(request)
         self._updates: list[UpdateGuard] = []
         self.commit: Request | None = None
@@ -234,17 +236,37 @@ class AtomicWrite:
         if self.has_claims and (self.is_plain or self._skips_duplicates):
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
+        self._is_load = False
+        """Whether it inserts more than a message can hold, so that a transaction must load its rows."""
         if self.is_plain and not is_fenced:
             self._direct: Request | None = completed(request, writes)
             return
-        prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
-        if prefers_guards and (guards := [] if self.is_plain else self._guards()) is not None:
-            self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
-        elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
-            self.commit = checked_size(guarded_write((), replacing), dispatcher.backend.request_bytes_max)
-            self._replaces = True
+        can_load = self._may_fork and not self._is_partial and write_paths.is_large_insert([self._writes])
+        try:
+            if can_load:
+                checked_size(request, dispatcher.backend.request_bytes_max)
+            self._plan_commit()
+        except StatementError as error:
+            if not can_load or error.sqlstate != _TOO_LARGE:
+                raise
+            self._is_load = True
         self._pass_fences()
         self._direct = self.commit
+
+    def _plan_commit(self) -> None:
+        from crescando.transactions.atomic.inserts import replacements
+
+        dispatcher, request, bytes_max = (
+            self._dispatcher,
+            self._request,
+            self._dispatcher.backend.request_bytes_max,
+        )
+        prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
+        if prefers_guards and (guards := [] if self.is_plain else self._guards()) is not None:
+            self.commit = checked_size(guarded_write(guards, self._sent_writes), bytes_max)
+        elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
+            self.commit = checked_size(guarded_write((), replacing), bytes_max)
+            self._replaces = True
 
     def _pass_fences(self) -> None:
         """Extend the `commit` for the fences of its tables, or withdraw it if it must wait."""
@@ -521,6 +543,9 @@ class AtomicWrite:
 
         if (estimating := self.estimating) is not None:
             yield estimating
+        if self._is_load and not (yield from can_fork(self._dispatcher.backend, [_schema(self._request).id])):
+            self._may_fork = False
+            self._plan(self._request)
         # Storage would have to apply a large write to the forks without preparation.
         if (self._is_stopped or (self.is_large and _is_fenced(self._writes))) and (fenced := self._fenced):
             reason = self._wait_for_fence()
@@ -716,9 +741,12 @@ class AtomicWrite:
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
                 parts, sources = zip(*group, strict=True)
-                outcomes += yield from transaction.write_steps(
-                    list(parts), sources, has_keys=self._generation.has_keys, is_partial=self._is_partial
-                )
+                if self._is_load:
+                    outcomes += yield from transaction.load_steps(list(parts), sources)
+                else:
+                    outcomes += yield from transaction.write_steps(
+                        list(parts), sources, has_keys=self._generation.has_keys, is_partial=self._is_partial
+                    )
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:
             self._transaction = None

@@ -33,6 +33,7 @@ from crescando.transactions.layout import coalesced, layout_of
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.merging.requests import merge_request
 from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
+from crescando.transactions.write_paths import count_rows
 from crescando.types import FULL_RING, Position
 
 
@@ -48,8 +49,10 @@ def write_large(
     require_writable(write.schema)
     if write.shape.columns:
         inserts = [each for writes in parts for each in writes]
-        first = _load(change, inserts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
-        return [first, *(WriteOutcome(first.position, ()) for _ in parts[1:])]
+        whole = _load(change, inserts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
+        if skips_duplicates:  # Only the total is known.
+            return [whole, *(WriteOutcome(whole.position, ()) for _ in parts[1:])]
+        return [WriteOutcome(whole.position, (Count(FULL_RING, count_rows([each]), 0),)) for each in parts]
     if not (write.shape.returning or layout_of(change.session, write.schema).changes_keys(write.shape)):
         return [_in_storage(change, write, may_give_up=may_give_up)]
     try:

@@ -21,7 +21,6 @@ import psycopg
 from crescando_postgres.copy import incoming
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
-from crescando.query.writes import insert
 from crescando.transactions import locking_overlay, locks, rounds, write_paths
 from crescando.transactions.locks import LockTable, TableWait
 
@@ -34,7 +33,7 @@ RELEASE_S = 0.5
 """How long the server can take to end a wait that PostgreSQL has ended."""
 
 THRESHOLDS = [
-    (insert, "BATCH_ROWS_MAX", 4),
+    (write_paths, "REQUEST_ROWS", 4),
     (incoming, "INSERT_ROWS_MAX", 4),
     (rounds, "SHARED_MAX", 4),
     (locking_overlay, "SHARED_MAX", 4),
@@ -571,7 +570,7 @@ class Schedule:
             return "a deadlock aborts the whole transaction"
         if self._meets_recheck(step):
             return "PostgreSQL locks the parent when a transaction updates a child twice"
-        is_load = isinstance(step.statement, Bulk) and len(step.statement.tags) > insert.BATCH_ROWS_MAX
+        is_load = isinstance(step.statement, Bulk) and len(step.statement.tags) > write_paths.REQUEST_ROWS
         if is_load and self._ours.locks.implicit and step.ours.get(step.number) in _WAITS:
             return "a bulk load waits for a transaction that has forked one of its tables"
         if len(step.waiting) > 1:

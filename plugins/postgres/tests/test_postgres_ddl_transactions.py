@@ -15,9 +15,8 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import outcome
 
 import crescando
-from crescando.query.writes import insert
 from crescando.sql.parser.locks import MODES
-from crescando.transactions import table_locks
+from crescando.transactions import table_locks, write_paths
 from tests.scale import full_only, quick_cover
 
 TABLES = """
@@ -227,7 +226,7 @@ def test_new_tables_take_more_rows_than_a_commit(world, monkeypatch):
             rows.write("".join(f"{first + n}\t{parent}\n" for n in range(200_000)))
 
     monkeypatch.setattr(incoming, "TRANSACTION_BYTES_MAX", 5 << 18)
-    monkeypatch.setattr(insert, "BATCH_ROWS_MAX", 100_000)
+    monkeypatch.setattr(write_paths, "REQUEST_ROWS", 100_000)
     db = world.first
     db.execute("BEGIN; INSERT INTO u VALUES (2); CREATE TABLE w (id int PRIMARY KEY, u int REFERENCES u)")
     db.execute("INSERT INTO w VALUES (0, 1)")

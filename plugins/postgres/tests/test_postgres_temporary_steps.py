@@ -9,7 +9,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 
 import crescando
 from crescando.backend.config import ConfigRequests
-from crescando.query.writes import insert
+from crescando.transactions import write_paths
 from crescando.transactions.sender import Sender
 from tests.engine.scan.programs.harness import spy
 from tests.scale import quick_cases, scaled
@@ -80,7 +80,7 @@ def results(connection, script):
 
 @pytest.mark.parametrize("seed", range(scaled(6, 45)))
 def test_steps_have_the_tags_and_rows_of_postgres(ours, referee, monkeypatch, seed):  # noqa: F811
-    monkeypatch.setattr(insert, "BUFFERED_ROWS_MAX", 10)
+    monkeypatch.setattr(write_paths, "OWN_ROWS", 10)
     draw, level = random.Random(seed), ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")[seed % 3]
     steps = draw.choices(STEPS, k=10)
     steps.insert(draw.randrange(5), "SAVEPOINT s")
@@ -116,7 +116,7 @@ def outcome(connection, script):
 @pytest.mark.parametrize("key", ["PRIMARY KEY", "NULL"])
 @pytest.mark.parametrize("n_rows", [0, 3])
 def test_any_statement_can_be_the_first_on_a_deferred_table(ours, referee, monkeypatch, n_rows, key, level):  # noqa: F811
-    monkeypatch.setattr(insert, "BUFFERED_ROWS_MAX", 10)
+    monkeypatch.setattr(write_paths, "OWN_ROWS", 10)
     setup = f"""
         CREATE TEMP SEQUENCE ids START 100; {PRELUDE};
         CREATE TEMP TABLE x (id int {key}, n int); CREATE TEMP TABLE y (id int, n int)"""

@@ -9,7 +9,9 @@ from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.futures.waiting import Deadline
 from crescando.engine import guard
 from crescando.query.writes import insert
+from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.query_rows import QueryRows
+from crescando.transactions import write_paths
 from tests.tiny_pages import tiny_pages
 
 N_ROWS, SMALL_ROWS = 200, 20
@@ -62,8 +64,8 @@ def is_postgres(shared):
 
 @pytest.fixture
 def pipe(store, monkeypatch):
-    monkeypatch.setattr(insert, "BATCH_ROWS_MAX", SMALL_ROWS)
-    monkeypatch.setattr(insert, "BUFFERED_ROWS_MAX", 4)
+    monkeypatch.setattr(write_paths, "REQUEST_ROWS", SMALL_ROWS)
+    monkeypatch.setattr(write_paths, "OWN_ROWS", 4)
     monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 32)
     with tiny_pages(15):
         yield Pipe(monkeypatch)
@@ -150,8 +152,8 @@ def test_a_stream_that_ends_badly_leaves_nothing(store, pipe, monkeypatch, creat
     if not creates:
         store.sql("CREATE TABLE target (id BIGINT PRIMARY KEY, word TEXT)")
     statement = f"{'CREATE TABLE target AS' if creates else 'INSERT INTO target'} SELECT * FROM source"
-    runs, load = [], insert.InsertPlan._load
-    monkeypatch.setattr(insert.InsertPlan, "_load", lambda x, run, *y: runs.append(run) or load(x, run, *y))
+    runs, load = [], InsertLoad._load
+    monkeypatch.setattr(InsertLoad, "_load", lambda x, *y: runs.append(x.run) or load(x, *y))
 
     def end():
         if ending == "failure":

@@ -1,0 +1,136 @@
+"""The large path of a plain INSERT: a bulk load that stages the rows as they arrive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+
+from crescando.client.bulk.load import Load
+from crescando.client.bulk.staged_part import StagedPart
+from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
+from crescando.client.data.intake import TypedRows
+from crescando.client.execution.outcome import WriteResult
+from crescando.errors import (
+    DeadlineError,
+    LoadConflictError,
+    TableChangedError,
+    TransactionTooLargeError,
+)
+from crescando.memory.guard import ClientGuard
+from crescando.protocol.commits import require_writable
+from crescando.query.execute.running import StatementRun
+from crescando.query.writes.merged import large_change
+from crescando.query.writes.table_lock import exclude_writers
+from crescando.schema import TableSchema
+from crescando.transactions import write_paths
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.types import NAMELESS
+
+LEASE_S = 300.0
+"""How long the staged rows of a client that has died stay in memory."""
+
+
+@dataclass(frozen=True, slots=True)
+class InsertLoad:
+    """One execution, whose `batches` have complete rows of `columns`."""
+
+    run: StatementRun
+    table: TableSchema
+    columns: Sequence[str]
+    write: LoadWriteName
+    rule: LoadRuleName
+    batches: Iterator[TypedRows]
+
+    def execute(self, *, may_copy: bool) -> WriteResult:
+        """Load the table that the session sees. Without forks, a transaction `may_copy` it instead."""
+        run, table = self.run, self.table
+        if not isinstance(transaction := run.dispatcher, TransactionDispatcher):
+            return self._into_committed()
+        if not transaction.can_load(table):
+            with suppress(UnmergeableError):
+                return self._into_fork()
+        if not transaction.can_load(table, may_copy=may_copy):
+            raise TransactionTooLargeError(
+                f"with this engine or routing, a transaction can insert only {write_paths.BUSY_ROWS:,} rows "
+                f"or {transaction.backend.request_bytes_max >> 22} MiB at a time; insert the rows in parts, "
+                "or outside the transaction"
+            )
+        exclude_writers(run, table)
+        loader = transaction.loader(table.name, run.check)
+        if (private := loader.schema(table.name)).columns != table.columns:
+            raise TableChangedError
+        return self._load(LoadLocks(loader, run.check), private)
+
+    def _into_committed(self) -> WriteResult:
+        run, table = self.run, self.table
+        with closing(LoadLocks(run.dispatcher, run.check)) as locks:
+            locks.lock_table(table.name)
+            # A load is bound to one schema version and is not resent. A lock changes only the version.
+            current = run.catalog().get(table.name)
+            if current is None or (current.id, current.columns) != (table.id, table.columns):
+                raise TableChangedError
+            return self._load(locks, table)
+
+    @confirmed_errors()
+    def _into_fork(self) -> WriteResult:
+        from crescando.transactions.forks.statement import ForkedChange
+        from crescando.transactions.forks.writes import duplicate_key
+
+        require_writable(self.table)
+        with large_change(self.run, self.table) as change:
+            assert isinstance(change, ForkedChange)
+            matches_rows = self.write == "upsert" or self.rule == "keep"
+            fork = change.begin_load(self.table, matches_rows=matches_rows, may_give_up=False)
+            try:
+                with closing(change.load_locks()) as locks:
+                    return self._load(locks, fork, change.mark_sent)
+            except LoadConflictError as error:
+                raise duplicate_key(self.table, error) from None
+
+    def _load(
+        self, locks: LoadLocks, schema: TableSchema, before_commit: Callable[[], None] = lambda: None
+    ) -> WriteResult:
+        run, dispatcher, write, rule = self.run, locks.dispatcher, self.write, self.rule
+        job = f"{NAMELESS}sql-{dispatcher.nonce().hex()}"
+        begin, names = make_begin(
+            schema, job=job, epoch=None, write=write, rule=rule, columns=self.columns, lease_s=LEASE_S
+        )
+        number, _ = run.wait(dispatcher.backend.begin_load(begin))
+        ticket = LoadTicket(
+            number,
+            schema.name,
+            schema.id,
+            schema.version,
+            job,
+            begin.epoch,
+            write,
+            rule,
+            names,
+            LEASE_S,
+            False,
+        )
+        with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
+            locks.watch(part)
+
+            def while_reading() -> None:
+                run.check_query()
+                part._keep_alive()  # A selective query can take longer than the lease to find a page.
+
+            n_rows, guard = 0, ClientGuard(while_reading)
+            try:
+                while (rows := guard.run(next, self.batches, None)) is not None:
+                    run.check()
+                    # Without `omitted`, since the defaults have been filled in.
+                    part._write_converted(TypedRows(rows.n_rows, rows.definitions, rows.columns), run.left_s)
+                    n_rows += rows.n_rows
+                receipt = part.finish(run.left_s)
+            except DeadlineError:
+                raise run.expired() from None  # Nothing is published before the commit.
+            locks.lock_rows()
+            run.check()
+            before_commit()
+            done = load.commit([receipt], run.left_s)
+        return WriteResult(done.position, n_rows - done.kept, 0, None, (done.position,))
