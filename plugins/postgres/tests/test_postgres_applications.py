@@ -56,8 +56,11 @@ class Project:
             pytest.skip("Django is not installed")
         return self.run(sys.executable, "manage.py", *arguments)
 
+    def connect(self):
+        return psycopg.connect(**self._login)
+
     def rows(self, query):
-        with psycopg.connect(**self._login) as connection:
+        with self.connect() as connection:
             return connection.execute(query).fetchall()
 
 

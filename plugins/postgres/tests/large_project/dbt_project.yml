@@ -1,0 +1,4 @@
+name: airline
+profile: airline
+flags:
+  send_anonymous_usage_stats: false

@@ -1,0 +1,2 @@
+{{ config(materialized="table") }}
+select id, month, route, status, delay from public.flights

@@ -1,0 +1,4 @@
+import os
+
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}}
+INSTALLED_APPS = ["airline"]
