@@ -21,7 +21,7 @@ class Strings(Struct, frozen=True, array_like=True):
     lengths: Natural
     heap: Natural
     cleanup_size: int = 0
-    """The number of strings above which a search for unused ones is due."""
+    """The bytes of strings above which a search for unused ones is due; before format 9, their number."""
 
 
 class Column(Struct, frozen=True, array_like=True):

@@ -610,6 +610,18 @@ class ReclaimingEngine(Protocol):
         ...
 
 
+class VacuumingEngine(Protocol):
+    """An engine that keeps deleted values until it removes them in bulk."""
+
+    def vacuum(self, table: int) -> Generator[None, None, bool]:
+        """Remove all those of a table in short steps; return False if that is not possible now."""
+        ...
+
+    def trim_strings(self, *, has_clients: bool) -> None:
+        """Remove the unused strings that a checkpoint should not store, without keeping clients waiting."""
+        ...
+
+
 class TidyingEngine(Protocol):
     """An engine that can rearrange its rows in short steps. Plug-ins are not asked to."""
 

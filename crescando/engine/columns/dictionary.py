@@ -168,6 +168,7 @@ class Dictionary:
         "_n_hashed",
         "_offsets",
         "_ranks",
+        "_size",
         "_sorted",
         "_strings",
         "_table",
@@ -187,6 +188,7 @@ class Dictionary:
         self._offsets: NDArray[Any] = np.zeros(1, np.uint32)
         self.lineage = Lineage()
         self.n_strings = 0
+        self._size = 0, 0
         self.longest = 0  # In bytes.
         self._table: U32 = np.zeros(_SLOTS_MIN, np.uint32)
         self._n_hashed = 0  # Strings in `_table`, the hash table; the others are added on demand.
@@ -286,7 +288,12 @@ class Dictionary:
     @property
     def string_bytes(self) -> int:
         """The size of the strings alone, with a four-byte offset each."""
-        return self._end + 4 * self.n_strings
+        n_strings, n_bytes = self._size  # Every key operation asks, and the end is slow to find.
+        if n_strings != self.n_strings:
+            n_strings = self.n_strings
+            n_bytes = self._start(n_strings) + 4 * n_strings
+            self._size = n_strings, n_bytes
+        return n_bytes
 
     @property
     def n_bytes(self) -> int:

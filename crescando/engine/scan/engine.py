@@ -11,7 +11,7 @@ Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``ben
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from itertools import chain
 from math import inf
@@ -105,7 +105,8 @@ from crescando.engine.statement.shape import (
 )
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
-from crescando.engine.storage.table import ScanTable
+from crescando.engine.storage.table import GC_CHANGES_MIN, ScanTable
+from crescando.engine.storage.vacuum import trim_strings, vacuum_steps
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_fork, validate_parameters
 from crescando.engine.write_results import Count, Written
@@ -262,14 +263,43 @@ class ScanEngine(OldEngineMethods):
         while self.untidy:
             table_id = min(self.untidy)
             table = self._tables.get(table_id)
-            n_replaced = 0 if table is None else table.n_collections + table.n_compactions
+            n_replaced = 0 if table is None else table.n_replaced
             if table is None or not (table.advance_upkeep() or table.advance_compaction()):
                 self.untidy.remove(table_id)
-            elif table.n_collections + table.n_compactions > n_replaced:
-                # Both would retain the old dictionary or segment.
-                self._programs.states.retire(table_id)
-                self._samples.pop(table_id, None)
+            else:
+                self._release_replaced(table, n_replaced)
             yield
+
+    def _release_replaced(self, table: ScanTable, n_replaced: int) -> None:
+        """Drop what would retain an old dictionary or segment, given the earlier `n_replaced`."""
+        if table.n_replaced > n_replaced:
+            self._programs.states.retire(table.schema.id)
+            self._samples.pop(table.schema.id, None)
+
+    def vacuum(self, table: int) -> Generator[None, None, bool]:
+        """See `VacuumingEngine.vacuum`. It waits for branches, which end with their statements."""
+        if (found := self._tables.get(table)) is None:
+            return True
+        steps, is_done = vacuum_steps(found), False
+        while not is_done and self._tables.get(table) is found:
+            if not found.n_branches:
+                if found.shares_dictionaries:
+                    return False
+                n_replaced = found.n_replaced
+                is_done = bool(next(steps, True))
+                self._release_replaced(found, n_replaced)
+            yield
+        self._forget_programs()
+        self._joins.forget()
+        self._survey.forget(table)
+        return True
+
+    def trim_strings(self, *, has_clients: bool) -> None:
+        """See `VacuumingEngine.trim_strings`."""
+        for table in self._tables.values():
+            n_replaced = table.n_replaced
+            trim_strings(table, has_clients=has_clients)
+            self._release_replaced(table, n_replaced)
 
     def _table_ids(self) -> Iterator[int]:
         """Yield the id of each table, then of any copy that has meanwhile received undrained segments."""
@@ -1154,6 +1184,8 @@ class ScanEngine(OldEngineMethods):
                 if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
                     # Even a write that changes no row may have added strings.
                     table.n_changed += n_dirty + 1
+                    if n_dirty > GC_CHANGES_MIN:
+                        table.request_upkeep()
                 self._counters["dirty_rows"] += n_dirty
         if recorder is not None:
             self._changes += recorder.captured()

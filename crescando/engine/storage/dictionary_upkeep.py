@@ -53,7 +53,7 @@ class DictionaryUpkeep:
     def __init__(self, table: _Table) -> None:
         self._table: _Table = weakref.proxy(table)  # A dropped table must be freed at once.
         self.check_sizes: dict[int, int] = {}
-        """By column, the dictionary size above which `plan` must see it again."""
+        """By column, the `string_bytes` above which `plan` must see it again."""
         self._growths: dict[int, Iterator[None]] = {}
         self._cleanups: dict[int, tuple[StringCleanup, Generator[int, None, Dictionary]]] = {}
 
@@ -75,16 +75,16 @@ class DictionaryUpkeep:
         """Begin the work that a dictionary needs; return by how many intervals it has grown."""
         table, dictionary = self._table, self._table.dictionaries[column_id]
         n_strings, n_bytes = len(dictionary), dictionary.string_bytes
-        if n_strings > table.cleanup_sizes.get(column_id, 0) and column_id not in self._cleanups:
-            self._begin_cleanup(column_id, low_memory=False)
+        if n_bytes > table.cleanup_sizes.get(column_id, 0) and column_id not in self._cleanups:
+            self._begin_cleanup(column_id)
         if n_bytes > string_cleanup.LARGE_BYTES and column_id not in self._growths:
             reserve = n_strings // RESERVE, n_bytes // RESERVE
             if not dictionary.has_room(*reserve):
                 self._growths[column_id] = dictionary.make_room(*reserve)
-        interval = max(min(INTERVAL_STRINGS, INTERVAL_BYTES * n_strings // n_bytes), 1)
-        n_excess = max(n_strings - self.check_sizes.get(column_id, n_strings), 0)
-        self.check_sizes[column_id] = n_strings + interval
-        return 1 + n_excess // interval
+        interval = min(INTERVAL_BYTES, INTERVAL_STRINGS * n_bytes // n_strings)
+        excess = max(n_bytes - self.check_sizes.get(column_id, n_bytes), 0)
+        self.check_sizes[column_id] = n_bytes + interval
+        return 1 + excess // interval
 
     def keep_pace(self, column_ids: list[int]) -> None:
         """Do an operation's share of the work, given the columns that are due for `plan`."""
@@ -113,11 +113,21 @@ class DictionaryUpkeep:
                 del self._growths[column_id]
         return string_cleanup.STEP_ROWS
 
-    def reclaim(self, column_id: int) -> None:
-        """Clean up a dictionary at once, even if only a little of it is unused."""
-        self._begin_cleanup(column_id, low_memory=True)
+    def reclaim(self, column_id: int, waste: float = string_cleanup.WASTE) -> None:
+        """Clean up a dictionary at once, if more than the share `waste` of it is unused."""
+        self._begin_cleanup(column_id, waste, low_memory=True)
         while column_id in self._cleanups:
             self._advance_cleanup(column_id)
+
+    def purge(self, column_id: int) -> Iterator[None]:
+        """Remove every unused string of a dictionary, in steps. It begins again if it is cancelled."""
+        while column_id in self._table.dictionaries:
+            cleanup = self._begin_cleanup(column_id, waste=0)
+            while column_id in self._cleanups:
+                self._advance_cleanup(column_id)
+                yield
+            if cleanup.is_complete:
+                return
 
     def cancel(self) -> None:
         """Abandon all work, before a dictionary is dropped, replaced or shared. It begins again later."""
@@ -133,12 +143,17 @@ class DictionaryUpkeep:
             _, (_, steps) = self._cleanups.popitem()
             steps.close()
 
-    def _begin_cleanup(self, column_id: int, *, low_memory: bool) -> None:
+    def _begin_cleanup(
+        self, column_id: int, waste: float = 0.5, *, low_memory: bool = False
+    ) -> StringCleanup:
         table = self._table
+        if column_id in self._cleanups:
+            self._cleanups.pop(column_id)[1].close()
         # A bound method would reference the table strongly.
         cleanup = StringCleanup(column_id, table.dictionaries[column_id], lambda: table.every_segment())
-        self._cleanups[column_id] = cleanup, cleanup.run(low_memory=low_memory)
+        self._cleanups[column_id] = cleanup, cleanup.run(waste, low_memory=low_memory)
         table.cleanup_sizes[column_id] = 0  # After a restart from a checkpoint, it begins again.
+        return cleanup
 
     def _advance_cleanup(self, column_id: int) -> int:
         table, (cleanup, steps) = self._table, self._cleanups[column_id]
@@ -150,6 +165,7 @@ class DictionaryUpkeep:
             del self._cleanups[column_id]
             raise
         del self._cleanups[column_id]
+        cleanup.is_complete = True
         if dictionary is not table.dictionaries[column_id]:
             table.dictionaries[column_id] = dictionary
             table.n_collections += 1
@@ -157,5 +173,5 @@ class DictionaryUpkeep:
             self.check_sizes.pop(column_id, None)
         # Waiting for growth amortises the next search, unless `schedule_gc` has requested one meanwhile.
         if column_id in table.cleanup_sizes:
-            table.cleanup_sizes[column_id] = max(2 * cleanup.n_used, 3 * len(dictionary) // 2)
+            table.cleanup_sizes[column_id] = max(2 * cleanup.used_bytes, 3 * dictionary.string_bytes // 2)
         return min(table.n_stored, string_cleanup.STEP_ROWS)

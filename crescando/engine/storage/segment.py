@@ -743,7 +743,11 @@ class Segment(SegmentData):
         target = slice(self.n_rows, self.n_rows + len(batch))
         for column_id, array in other.data.items():
             mask = other.valid.get(column_id)
-            self.store(column_id, target, array[source], None if mask is None else mask[source])
+            values, valid = array[source], None if mask is None else mask[source]
+            if valid is not None and column_id not in self.string_columns:
+                values = values.copy()
+                values[~valid] = 0  # A NULL may still have its former value.
+            self.store(column_id, target, values, valid)
         self.store_positions(target, other.position[source])
         self.n_rows += len(batch)
         return len(batch)

@@ -346,15 +346,15 @@ class SegmentSet:
                     return each
         return None
 
-    def compact_large(self, key_ids: tuple[int, ...]) -> bool:
-        """Take a step in the compaction of a large segment, or return False if none is due."""
-        source = self.large_to_compact() if self._compaction is None else self._compaction.source
+    def compact_large(self, key_ids: tuple[int, ...], wanted: Segment | None = None) -> bool:
+        """Take a step in the compaction of a large or a `wanted` segment, or return False if none is due."""
+        source = (wanted or self.large_to_compact()) if self._compaction is None else self._compaction.source
         if source is None:
             return False
         segments = self.segments[source.range_index]
         if self._compaction is None:
             n_rows = source.capacity if source is segments[-1] else source.n_rows - source.n_dead
-            capacity = min(_next_power_of_two(n_rows), source.capacity)
+            capacity = min(_next_power_of_two(max(n_rows, 1)), source.capacity)
             self._compaction = Compaction(source, self.new_segment(source.range_index, capacity), key_ids)
         if source not in segments or self._compaction.is_void:
             self.cancel_compaction()

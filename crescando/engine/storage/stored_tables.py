@@ -143,7 +143,10 @@ def restore_table(
         elif segment.is_sparse:
             segment.compact(release=True)  # The parts of a split segment have each stored all its rows.
         rows.place(segment, key_range)
-    table.n_changed = table.n_stored  # The dictionaries may have unused strings.
+    table.n_changed = table.n_searched_changes = table.n_stored  # The dictionaries may have unused strings.
+    for column_id, dictionary in table.dictionaries.items():
+        if len(dictionary) > 2 * (table.n_rows + table.n_staged):
+            table.cleanup_sizes[column_id] = 0
     return identities
 
 

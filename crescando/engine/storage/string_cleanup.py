@@ -50,13 +50,14 @@ class StringCleanup:
         self._new = Dictionary.with_room(0, binary=dictionary.binary)
         self.n_searched = len(dictionary)
         """The number of strings at the start."""
-        self.n_used = 0
-        """About how many of those are in use, once they have been counted."""
+        self._heap_bytes = len(dictionary.heap().data)
+        self.used_bytes = 0
+        """About the `string_bytes` of those that are in use, once they have been counted."""
         self._is_marked: Mask = np.zeros(self.n_searched, np.bool_)
         self._mapping: I32 = np.zeros(0, np.int32)
         """By old code, the new code plus one, or 0 if the string has not been copied."""
         self._columns: dict[Segment, RecodedColumn] = {}
-        self._is_hashed = False
+        self._is_hashed = self.is_complete = False
 
     @property
     def n_bytes(self) -> int:
@@ -64,22 +65,21 @@ class StringCleanup:
         columns = sum(each.n_bytes for each in list(self._columns.values()))
         return self._is_marked.nbytes + self._mapping[: len(self._old)].nbytes + self._new.n_bytes + columns
 
-    def run(self, *, low_memory: bool = False) -> Generator[int, None, Dictionary]:
-        """Rebuild the dictionary if over half of it is unused; return the one that the segments now need.
+    def run(self, waste: float = 0.5, *, low_memory: bool = False) -> Generator[int, None, Dictionary]:
+        """Return the dictionary that the segments now need.
 
-        With `low_memory`, unused bytes above `WASTE` also suffice.
+        It is rebuilt if more than half of its strings, or the share `waste` of its bytes, are unused.
         """
-        old, heap_bytes = self._old, len(self._old.heap().data)
+        old = self._old
         yield from self._mark()
-        self.n_used = int(np.count_nonzero(self._is_marked))
-        is_wasteful = 2 * max(1, self.n_used) < self.n_searched
-        if not (is_wasteful or low_memory):
-            return old
-        used_bytes = 0
-        for codes in self._marked():
-            used_bytes += old.bytes_of(codes)
+        n_used, unused_bytes = int(np.count_nonzero(self._is_marked)), 0
+        for start in range(0, self.n_searched, STEP_ROWS):
+            codes = (~self._is_marked[start : start + STEP_ROWS]).nonzero()[0] + start
+            unused_bytes += old.bytes_of(codes)
             yield len(codes) + min(STEP_ROWS, self.n_searched) // 8
-        if not is_wasteful and heap_bytes - used_bytes <= WASTE * old.string_bytes:
+        used_bytes = self._heap_bytes - unused_bytes
+        self.used_bytes = used_bytes + 4 * n_used
+        if 2 * max(1, n_used) >= self.n_searched and unused_bytes <= waste * self._heap_bytes:
             return old
         yield from self._copy_marked(used_bytes)
         if not low_memory and self._new.string_bytes > LARGE_BYTES:

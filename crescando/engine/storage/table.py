@@ -42,8 +42,11 @@ from crescando.types import KeyRange, Scope
 
 U64 = NDArray[np.uint64]
 
-GC_STRINGS_MIN = 4_096
-"""Dictionaries up to this size are not checked for unused strings."""
+GC_STRINGS_MIN, GC_BYTES_MIN = 4_096, 1 << 18
+"""Dictionaries up to both sizes are not checked for unused strings."""
+
+GC_CHANGES_MIN = 1_024
+"""Dictionaries that do not grow are checked once this many rows, and half of all, have changed."""
 
 SEARCH_ROWS = 1 << 14
 """When memory is short, unused strings are searched for once one row in this many has changed."""
@@ -152,7 +155,9 @@ class ScanTable(SegmentSet):
         """Its open branches, which would have to begin again if rows moved."""
         self.n_changed = 0
         """Roughly how many rows may have left unused strings since the last `reclaim`."""
-        self.cleanup_sizes: dict[int, int] = {}  # By column: the dictionary size for the next search.
+        self.cleanup_sizes: dict[int, int] = {}  # By column: the `string_bytes` for the next search.
+        self.n_searched_changes = 0
+        """The part of `n_changed` that has caused a search."""
         self.upkeep = DictionaryUpkeep(self)
         self.untidy: set[int] = set()
         """The ids of the tables that wait for `advance_upkeep`. An engine's tables share one set."""
@@ -184,6 +189,11 @@ class ScanTable(SegmentSet):
         if not self.schema.primary_key:
             stored_columns += [(key_id, self.types[key_id]) for key_id in self.key_ids]
         return stored_columns
+
+    @property
+    def n_replaced(self) -> int:
+        """How many dictionaries and segments its upkeep has replaced."""
+        return self.n_collections + self.n_compactions
 
     @property
     def n_staged(self) -> int:
@@ -248,14 +258,14 @@ class ScanTable(SegmentSet):
     def schedule_gc(self) -> None:
         """Request a search for unused strings, even if the dictionaries do not grow."""
         self.cleanup_sizes.clear()
-        self.n_changed += self.n_stored + 1
+        self.n_changed = self.n_searched_changes = self.n_changed + self.n_stored + 1
 
     def note_load(self, *, has_only_added: bool) -> None:
         """Schedule the next search for unused strings. Loads that add all their rows leave none."""
         if self.n_changed or not has_only_added:
             self.schedule_gc()
         else:
-            self.cleanup_sizes = {column: 2 * len(each) for column, each in self.dictionaries.items()}
+            self.cleanup_sizes = {column: 2 * each.string_bytes for column, each in self.dictionaries.items()}
 
     def join_relatives(self, other: ScanTable) -> None:
         """Record that it shares arrays and dictionaries with a table and with the relatives of that."""
@@ -340,6 +350,7 @@ class ScanTable(SegmentSet):
             self.compact_segments()
             if self.n_stored > segment_set.COMPACTED_ROWS and self.large_to_compact() is not None:
                 self.untidy.add(self.schema.id)
+        self._note_changes()
         if due := self._due_columns():
             self.upkeep.keep_pace(due)
             if self.upkeep.has_work:
@@ -347,8 +358,14 @@ class ScanTable(SegmentSet):
 
     def request_upkeep(self) -> None:
         """Have maintenance attend to the table if it needs that, even if no operation follows."""
+        self._note_changes()
         if self.upkeep.has_work or self._due_columns() or self.large_to_compact() is not None:
             self.untidy.add(self.schema.id)
+
+    def _note_changes(self) -> None:
+        n_recent = self.n_changed - self.n_searched_changes
+        if n_recent > GC_CHANGES_MIN and 2 * n_recent > self.n_stored:
+            self.schedule_gc()
 
     def advance_upkeep(self, n_unstarted: int = 0) -> bool:
         """Take a step of the dictionaries' upkeep, or return False if there is none or it must wait.
@@ -375,10 +392,10 @@ class ScanTable(SegmentSet):
         """Return the columns whose dictionaries are due for `DictionaryUpkeep.plan`."""
         due: list[int] = []
         for column, dictionary in self.dictionaries.items():
-            n = dictionary.n_strings
-            if n > GC_STRINGS_MIN and (
-                n > self.upkeep.check_sizes.get(column, 0)
-                or (n > self.cleanup_sizes.get(column, 0) and not self.upkeep.is_cleaning(column))
+            n_bytes = dictionary.string_bytes
+            if (n_bytes > GC_BYTES_MIN or dictionary.n_strings > GC_STRINGS_MIN) and (
+                n_bytes > self.upkeep.check_sizes.get(column, 0)
+                or (n_bytes > self.cleanup_sizes.get(column, 0) and not self.upkeep.is_cleaning(column))
             ):
                 due.append(column)
         return due if due and not self._has_fixed_codes(n_unstarted) else []
@@ -432,7 +449,7 @@ class ScanTable(SegmentSet):
             self.compact_segments()
         n_collections = self.n_collections
         if self.n_changed * SEARCH_ROWS > self.n_stored and not self.shares_dictionaries:
-            self.n_changed = 0
+            self.n_changed = self.n_searched_changes = 0
             for column_id in self.dictionaries:
                 self.upkeep.reclaim(column_id)
         return bool(wasteful) or self.n_collections > n_collections

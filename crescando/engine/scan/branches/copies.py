@@ -83,11 +83,11 @@ class CopyBranch(WriteBranch):
         for column_id in copy.dictionaries:
             if (index := ids.index(column_id)) in self._dictionaries:
                 copy.dictionaries[column_id] = self._dictionaries[index]
-                copy.cleanup_sizes[column_id] = 2 * len(self._dictionaries[index])
+                copy.cleanup_sizes[column_id] = 2 * self._dictionaries[index].string_bytes
             else:
                 copy.dictionaries[column_id] = self.table.dictionaries[column_id]
                 copy.cleanup_sizes[column_id] = self.table.cleanup_sizes.get(column_id, 0)
-        copy.n_changed = self.table.n_changed
+        copy.n_changed, copy.n_searched_changes = self.table.n_changed, self.table.n_searched_changes
         for draft in (each for each in drafts if each.n_seen):
             source, computed = draft.segment, draft.columns_upto(draft.n_seen)
             copy.segments[source.range_index].append(source.fork(copy.types, computed, ids))

@@ -33,6 +33,7 @@ def replace_rows(table: ScanTable, source: ScanTable, main: ScanTable | None) ->
             fork.succeed(earlier)
         table.segments[segment.range_index].append(fork)
     table.cleanup_sizes, table.n_changed = dict(source.cleanup_sizes), source.n_changed
+    table.n_searched_changes = source.n_searched_changes
     table.join_relatives(source)
 
 
