@@ -13,6 +13,7 @@ from typing import Any
 from crescando._threads import Future
 from crescando.backend.config import ConfigRequests, PollCheck
 from crescando.backend.lost_objects import LostObjects
+from crescando.catalog.differences import changes
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
@@ -257,13 +258,22 @@ class CatalogRequests(ConfigRequests):
 
     def _set_catalog(self, config: StoreConfig) -> None:
         before, self._stored = self._stored, config.catalog
-        has_lost = self._lost.update(config, self.core.me)
-        if before.tables == config.tables and not has_lost:
+        removed, added = changes(before.tables, config.tables)
+        had_tombstones = bool(self._lost.tombstones) or len(self._tables) != len(before.tables)
+        has_lost = self._lost.update(config, self.core.me, added)
+        if not (removed or added or has_lost):
             return
-        # An unchanged schema keeps its identity, by which plans are cached.
-        old, tables = self._tables, [without_hidden_columns(x) if x.locked_by else x for x in config.tables]
+        # Tables stay in the order of their ids.
+        names = [(each.id, each.name) for each in added if before.tables and each.id <= before.tables[-1].id]
+        keeps_names = names == [(each.id, each.name) for each in removed] and not (had_tombstones or has_lost)
+        tables = [
+            without_hidden_columns(x) if x.locked_by else x for x in (added if keeps_names else config.tables)
+        ]
         tables += self._lost.tombstones.values()
-        self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
+        # An unchanged schema keeps its identity, by which plans are cached.
+        old = self._tables
+        current = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
+        self._tables = {**old, **current} if keeps_names else current
         fetched: Future[Catalog] = Future()
         fetched.set_result(self._tables)
         self._fetched = fetched

@@ -33,8 +33,10 @@ class LostObjects:
         """Record committed definitions, which can be lost before any fetched catalog has shown them."""
         self._live += [replace(each, temporary_of=me) for each in tables if each.namespace.is_temporary]
 
-    def update(self, config: StoreConfig, me: ProcessId) -> bool:
-        """Follow a new configuration; return whether objects have been lost."""
+    def update(self, config: StoreConfig, me: ProcessId, added: Iterable[TableSchema]) -> bool:
+        """Follow a configuration with some `added` definitions; return whether objects have been lost."""
+        if not (self._live or any(each.temporary_of for each in added)):
+            return False
         owners = {me, *(each.temporary_of for each in self._live)}
         lost = [x for x in self._live if x.temporary_of and not config.is_member(x.temporary_of)]
         self._live = [each for each in config.tables if each.temporary_of and each.temporary_of in owners]

@@ -13,11 +13,12 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import takewhile
+from types import MappingProxyType
 
 import numpy as np
 
@@ -25,6 +26,7 @@ from crescando._logs import get_logger
 from crescando._threads import Future
 from crescando.backend.driver import StalledWork
 from crescando.backend.samples import SampleRequests
+from crescando.catalog.differences import difference
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import fail, resolve
 from crescando.engine.position_samples import LIGHT_ROWS
@@ -85,7 +87,7 @@ class _Check:
 class PartitionerChecks(SampleRequests):
     """Holds back the operations that rely on an unchecked partitioner."""
 
-    _partitioned: dict[int, TableSchema]
+    _partitioned: Mapping[int, TableSchema] = MappingProxyType({})
     """The tables that have a partitioner plug-in, by id."""
 
     @cached_property
@@ -115,9 +117,10 @@ class PartitionerChecks(SampleRequests):
     # In the loop's thread.
 
     def _set_catalog(self, config: StoreConfig) -> None:
-        before = self._tables
+        before, added = self._tables, difference(config.tables, self._stored.tables)
         super()._set_catalog(config)
-        if self._tables is before:
+        has_custom = self._gate is not None or any(type(each.partition) is CustomPartition for each in added)
+        if self._tables is before or not has_custom:
             return
         self._partitioned = {x.id: x for x in self._tables.values() if type(x.partition) is CustomPartition}
         for table in self._checks.keys() - self._partitioned.keys():

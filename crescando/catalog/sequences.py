@@ -324,7 +324,8 @@ def _with_names(
         name = column.sequence or (earlier or own).local_name
         if not (earlier and earlier.name == prefix + name):
             if not taken:
-                taken.update((x.name for x in sequences_of(fixed)), (x.name for x in tables))
+                # Reading a stored catalog must not rename a sequence whose name a table has taken since.
+                taken.update((x.name for x in sequences_of(fixed)), (x.name for x in tables if old))
             others = (
                 {x.name for x in sequences_of([old[table.id]]) if table.column_by_id(x.column.id)}
                 if table.id in old

@@ -53,7 +53,7 @@ COPYING = "first copy", "incomplete"
 
 def is_copying(catalog: Mapping[str, TableSchema]) -> bool:
     """Return whether some mirror has yet to publish its first copy."""
-    return any(COPYING in each.options for each in catalog.values())
+    return any(COPYING in each.options for each in mirror_entries(catalog, DATABASE))
 
 
 def settings_of(entry: TableSchema) -> dict[str, str]:
@@ -71,7 +71,7 @@ def source_settings(catalog: Mapping[str, TableSchema], database: str) -> dict[s
 
 def mirror_entries(catalog: Mapping[str, TableSchema], database: str) -> list[TableSchema]:
     """Return the entries of the mirrors whose sources give the statements of a database their meaning."""
-    if database != DATABASE:
+    if database != DATABASE or MIRROR_ENTRY not in "".join(catalog):
         return []
     end = len(MIRROR_ENTRY)
     return [catalog[name] for name in sorted([name for name in catalog if name[:end] == MIRROR_ENTRY])]

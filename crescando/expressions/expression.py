@@ -331,6 +331,8 @@ def resolve(column: ColumnName, names: Sequence[str]) -> str:
     name = column.name
     if not isinstance(column, Identifier) or name in names:
         return name
+    if case.lower(name) not in case.lower("\0".join(names)):  # A catalog can have thousands.
+        return name
     matches = [each for each in dict.fromkeys(names) if case.lower(each) == case.lower(name)]
     if len(matches) > 1:
         raise PredicateError(

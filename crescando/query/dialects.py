@@ -36,7 +36,9 @@ class VisibleSchemas:
         if catalog is not known:
             recent = self._recent.copy()
             if (found := next((each for each in recent if each[0] is catalog), None)) is None:
-                new = {name: schema for name, schema in catalog.items() if not name.startswith(HIDDEN)}
+                new = catalog
+                if HIDDEN in "".join(catalog):
+                    new = {name: schema for name, schema in catalog.items() if not name.startswith(HIDDEN)}
                 self._recent.appendleft(found := (catalog, next((x for _, x in recent if x == new), new)))
             _, visible = self._latest = found
         return visible

@@ -18,13 +18,14 @@ from __future__ import annotations
 import collections
 from bisect import bisect_left
 from collections.abc import Container, Sequence
-from itertools import compress, count, pairwise
-from operator import attrgetter, is_not
+from itertools import count, pairwise
+from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
+from crescando.catalog.differences import changes, difference
 from crescando.catalog.hidden import intended_name, without_hidden_columns
 from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
 from crescando.catalog.namespaces import placed
@@ -41,6 +42,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.routing.base import Refusal
+from crescando.routing.catalog_index import concerned_by
 from crescando.routing.control import (
     AddColumn,
     CatalogMessage,
@@ -120,7 +122,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def successors(self, after: Sequence[TableSchema]) -> dict[int, int]:
         """Map the id of each table that its hidden copy has replaced in `after` to the id of that copy."""
-        old, new = difference(self.tables, after), {x.id: x for x in difference(after, self.tables)}
+        old, added = changes(self.tables, after)
+        new = {each.id: each for each in added}
         dropped = {x.stable_id: x.id for x in old if x.id not in new and not x.is_hidden}
         copies = (x for x in old if x.is_hidden and x.id in new and not new[x.id].is_hidden)
         found = {(new[x.id] if intended_name(x) else self.original(x)).stable_id: x.id for x in copies}
@@ -144,7 +147,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         unlocked: set[int] = set()
         match message:
             case CreateTable(schema):
-                tables = [*self.tables, self._created(schema, sender)]
+                return self._respecting_locks(self._with_table(self._created(schema, sender), sender), ())
             case DropTable(name):
                 dropped = self._require(name)
                 tables = [each for each in self.tables if each is not dropped]
@@ -166,6 +169,20 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 assert sender is not None
                 return replace(self, locks=after_set_lock(self.locks, message, sender))
         return self._respecting_locks(self._changed(tables, sender), unlocked)
+
+    def _with_table(self, new: TableSchema, sender: ProcessId | None) -> Catalog:
+        """Add a table. The rules see only the part of a large catalog that it concerns."""
+        if (concerned := concerned_by(new, self.tables)) is None:
+            return self._changed([*self.tables, new], sender)
+        indexes = [bisect_left(self.tables, each.id, key=_ID) for each in concerned]
+        part = Catalog(tuple(concerned), tuple(self.next_columns[at] for at in indexes), self.next_table)
+        part = part._changed([*concerned, new], sender)
+        tables = [*self.tables, new]
+        for at, old, each in zip([*indexes, -1], [*concerned, None], part.tables, strict=True):
+            if each != old:
+                tables[at] = each
+        next_columns = self.next_columns + part.next_columns[-1:]
+        return replace(self, tables=tuple(tables), next_columns=next_columns, next_table=part.next_table)
 
     def _drafted(self, message: Stage | Publish, draft: Draft) -> Catalog:
         drafts = tuple(each for each in self.drafts if each is not draft)
@@ -285,7 +302,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 raise Refusal(OUTDATED)
             if self.original(current[key]).locked_by not in (None, sender) or key[0] in held:
                 raise locked(self.original(current[key]))
-        changes = []
+        pairs = []
         for new in message.tables:
             old = current[new.id, new.version]
             original = self.original(old)
@@ -298,12 +315,12 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             new = canonical(checked(self._numbered(new, old)))
             check_layout(old, new)
             new = replace(new, locked_by=sender) if new.locked_by else new.unlocked()
-            changes.append(
+            pairs.append(
                 (old if new.is_hidden else original, replace(new, temporary_of=original.temporary_of))
             )
-        replaced = self._replacing(*(new for _, new in changes))
+        replaced = self._replacing(*(new for _, new in pairs))
         tables = [each for each in replaced if (each.id, each.version) not in message.dropped]
-        for original, new in changes:
+        for original, new in pairs:
             tables = retargeted(tables, original, new)
         return tables
 
@@ -382,14 +399,6 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
         writes = tuple(x._replace(table=successors.get(x.table, x.table)) for x in loads.writes)
         loads = replace(loads, jobs=jobs, writes=writes)
     return loads.without_tables(after.tables, before.tables)
-
-
-def difference(tables: Sequence[TableSchema], others: Sequence[TableSchema]) -> list[TableSchema]:
-    """Return the tables that have no equal among `others`."""
-    # Most changes concern recent tables, and leave the earlier objects in place.
-    start = next(compress(count(), map(is_not, tables, others)), min(len(tables), len(others)))
-    by_id = {each.id: each for each in others[start:]}
-    return [each for each in tables[start:] if by_id.get(each.id) != each]
 
 
 def _copy_name(table: TableSchema) -> str:

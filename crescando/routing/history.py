@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from crescando.catalog.differences import changes
 from crescando.routing.batch import Message
-from crescando.routing.catalog import difference
 from crescando.routing.control import Depart, Leave, decode_control
 from crescando.routing.definitions import declared
 from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
@@ -45,18 +45,17 @@ def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody
         yield Unavailable(process, unavailable_ranges(after, process))
 
 
-def _changed(config: StoreConfig, other: StoreConfig) -> list[TableSchema]:
-    return [
-        x for x in difference(config.tables, other.tables) if not (x.view or x.is_hidden or x.temporary_of)
-    ]
+def _listed(tables: list[TableSchema]) -> list[TableSchema]:
+    return [each for each in tables if not (each.view or each.is_hidden or each.temporary_of)]
 
 
 def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody]:
     if before.tables is after.tables:
         return
-    successors = before.catalog.successors(after.tables)
-    old = {successors.get(table.id, table.id): table for table in _changed(before, after)}
-    new = {table.id: table for table in _changed(after, before)}
+    removed, added = changes(before.tables, after.tables)
+    successors = before.catalog.successors(after.tables) if removed else {}
+    old = {successors.get(table.id, table.id): table for table in _listed(removed)}
+    new = {table.id: table for table in _listed(added)}
     for table in sorted(old.keys() | new.keys()):
         if table not in new:
             yield TableChanged(old[table].name, "dropped")

@@ -6,7 +6,8 @@ until its first value is reserved.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from crescando.routing.base import Refusal
@@ -52,12 +53,14 @@ def after_set(
         raise Refusal(f"the counter of column {column.name!r} was changed by another client; retry")
     holder = (old.holder if old else 0) if message.holder is None else message.holder
     new = Counter(*key, message.last, stamp + 1, message.is_called, holder)
-    return tuple(sorted([*(each for each in counters if each is not old), new]))
+    at = bisect_left(counters, key)
+    return (*counters[:at], new, *counters[at + (old is not None) :])
 
 
-def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None:
+def find(counters: Sequence[Counter], table: int, column: int) -> Counter | None:
     """Return the counter of a column, if it has one."""
-    return next((each for each in counters if each.table == table and each.column == column), None)
+    at = bisect_left(counters, (table, column))
+    return counters[at] if at < len(counters) and counters[at][:2] == (table, column) else None
 
 
 def surviving(counters: tuple[Counter, ...], tables: Iterable[TableSchema]) -> tuple[Counter, ...]:

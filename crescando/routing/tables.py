@@ -20,12 +20,13 @@ from typing import Any, Literal, NamedTuple, Self, TypeVar
 import msgspec
 import numpy as np
 
+from crescando.catalog.differences import difference
 from crescando.errors import PluginError, RemoteProtocolError
 from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
-from crescando.routing.catalog import EMPTY_CATALOG, Catalog, difference, loads_after
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
     AddColumn,
     BeginLoad,

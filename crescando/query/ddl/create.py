@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from operator import attrgetter
 from typing import Any
 
 from msgspec import structs
@@ -187,7 +188,13 @@ def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -
     def change(schema: TableSchema) -> TableSchema:
         return structs.replace(schema, constraints=tuple(map(resolved, schema.constraints)))
 
-    referrers = {x.name: x for x in catalog.values() for key in x.constraints if type(key) is ForeignKey}
+    constrained = filter(attrgetter("constraints"), catalog.values())
+    referrers = {
+        x.name: x
+        for x in constrained
+        for key in x.constraints
+        if type(key) is ForeignKey and key.table not in catalog
+    }
     for table in referrers.values():
         if any(resolved(each) != each for each in table.constraints):
             changes.change_table(run, table.name, change)

@@ -28,6 +28,7 @@ from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog, decode_catalog, loads_after
+from crescando.routing.catalog_index import digest_of, has_reference
 from crescando.routing.comparison import NO_COMPARISON, Comparison
 from crescando.routing.control import (
     CatalogMessage,
@@ -85,7 +86,7 @@ from crescando.routing.rubberband.run import MALFORMED, route_run
 from crescando.routing.rubberband.transfers import RangeTransfer, borders, transfers, wanted
 from crescando.routing.rubberband.zones import initial_ring, violation
 from crescando.routing.store import Founding, ReplicaSet
-from crescando.schema import ReferencePartition, TableSchema
+from crescando.schema import TableSchema
 from crescando.scopes import common
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
@@ -322,8 +323,7 @@ class Rubberband:
     @property
     def lacks_references(self) -> bool:
         """Whether there are reference tables, and no change has begun that copies them to all processes."""
-        partitions = {type(each.partition) for each in self.catalog.tables}
-        return ReferencePartition in partitions and not self.target.has_references
+        return has_reference(self.tables) and not self.target.has_references
 
     @property
     def tables(self) -> tuple[TableSchema, ...]:
@@ -525,7 +525,8 @@ class Rubberband:
         )
 
     def digest(self) -> bytes:
-        return hashlib.blake2b(self.encode(), digest_size=16).digest()
+        rest = replace(self, catalog=msgspec.structs.replace(self.catalog, tables=()))
+        return hashlib.blake2b(rest.encode() + digest_of(self.tables), digest_size=16).digest()
 
     def _data_destset(self, message: Message) -> Mapping[ProcessId, Scope]:
         outcome = self._unroutable(message.sender)
