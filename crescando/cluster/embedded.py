@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import timedelta
@@ -30,7 +30,7 @@ from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
-from crescando.composition.durable import LocalStore, ReadOnlyStore
+from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_store
 from crescando.composition.hosting import Processes
 from crescando.composition.kernel_demand import load_kernels_on_demand
 from crescando.composition.sole_replica import SoleReplica
@@ -38,6 +38,7 @@ from crescando.dashboard import PORT
 from crescando.durability.directory import checked_root, locked
 from crescando.durability.local_disk import LocalSource
 from crescando.durability.lock import excluding_writers, in_use, is_shared
+from crescando.durability.recovery import Recovery
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
@@ -86,6 +87,7 @@ class Cluster(Administration):
         timeout_s: float = TIMEOUT_S_DEFAULT,
         path: str | os.PathLike[str] | None = None,
         read_only: bool = False,
+        report_outcomes: Callable[[Recovery], None] | None = None,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.spec = spec
@@ -117,7 +119,9 @@ class Cluster(Administration):
                 disk = self._directory_lock.enter_context(locked(path))
                 self._lock = disk.lock
                 # The random value identifies the store if the directory is new.
-                self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
+                stored = open_local_store(disk, spec, make_engine, os.urandom(16).hex(), report_outcomes)
+                self.path = disk.root
+                disk.keep_reserve()
             self._assembly = Assembly(spec) if stored is None else stored.assembly
             self._loop = LoopThread("crescando")
             undo.callback(self._loop.stop, timeout_s)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,8 +15,9 @@ from crescando.composition.components import Components
 from crescando.composition.restart_ring import replication_after, restart_config
 from crescando.durability.catalog import plugin_of, with_state
 from crescando.durability.directory import DataDirectory, check_kind, read_marker, restored
-from crescando.durability.disk import Disk, ReadableDisk
+from crescando.durability.disk import Disk, ReadableDisk, UnwritableError
 from crescando.durability.format import Marker, State
+from crescando.durability.local_disk import LocalDisk
 from crescando.durability.recovery import Recovery
 from crescando.durability.set_aside import SET_ASIDE
 from crescando.engine.base import Engine
@@ -113,27 +115,63 @@ def _recover_embedded(source: ReadableDisk, marker: Marker, spec: ClusterSpec) -
 class LocalStore:
     """Recovers an embedded cluster, whose storage processes all share one disk.
 
-    `new_id` becomes the store's id if the disk is empty.
+    `new_id` becomes the store's id if the disk is empty. The holder of a shared directory passes
+    `report_outcomes`, which is called while the recovered generation is still the current one. For `is_full`,
+    see `DataDirectory.recover`.
     """
 
     def __init__(
-        self, disk: Disk, spec: ClusterSpec, make_engine: Callable[[str], Engine], new_id: str
+        self,
+        disk: Disk,
+        spec: ClusterSpec,
+        make_engine: Callable[[str], Engine],
+        new_id: str,
+        report_outcomes: Callable[[Recovery], None] | None = None,
+        *,
+        is_full: bool = False,
     ) -> None:
         self._make_engine = make_engine
-        self._directory = directory = DataDirectory(disk, spec.durability)
+        self._directory = directory = DataDirectory(
+            disk, spec.durability, is_shared=report_outcomes is not None
+        )
         marker = directory.marker
         recovery, self.assembly = _recover_embedded(disk, marker, spec)
         directory.begin(recovery)
         self._recovered = {
-            me: directory.recover(me, self.assembly.config, recovery, partial(make_engine, me.node))
+            me: directory.recover(
+                me, self.assembly.config, recovery, partial(make_engine, me.node), is_full=is_full
+            )
             for me in self.assembly.names.storages
         }
+        if report_outcomes is not None:
+            report_outcomes(recovery)
         directory.prepare(recovery)
         directory.commit(marker.store or new_id, marker.generation + 1)
 
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:
         """Return the engine and the journal of a storage process that is about to start."""
         return self._recovered.pop(me, None) or (self._make_engine(me.node), self._directory.journal(me))
+
+
+def open_local_store(
+    disk: LocalDisk,
+    spec: ClusterSpec,
+    make_engine: Callable[[str], Engine],
+    new_id: str,
+    report_outcomes: Callable[[Recovery], None] | None,
+) -> LocalStore:
+    """Recover a directory, even if its volume has no room for the rows that the log has changed."""
+    start = partial(LocalStore, disk, spec, make_engine, new_id, report_outcomes)
+    try:
+        return start()
+    except UnwritableError as error:
+        if not error.is_full:
+            raise
+    disk.forget_failure()
+    gc.collect()  # The first attempt holds all rows.
+    stored = start(is_full=True)
+    _log.warning("%s has no room for a checkpoint; free some space, or delete rows", disk.root)
+    return stored
 
 
 class ReadOnlyStore:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from functools import partial
+from operator import attrgetter
 from typing import Any
 from urllib.parse import quote
 
 from msgspec.structs import asdict, replace
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.catalog.differences import differing
 from crescando.catalog.jobs import Fingerprint, JobWrite
 from crescando.catalog.namespaces import placed
 from crescando.catalog.references import linked
@@ -48,18 +51,28 @@ def scope_of(ranges: stored.Ranges) -> Scope:
     return tuple(KeyRange(*each) for each in ranges)
 
 
-def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None) -> stored.State:
-    """Return the part of a configuration that is stored; `tables` saves converting unchanged definitions."""
+def state_of(config: StoreConfig, known: tuple[Catalog, stored.State] | None = None) -> stored.State:
+    """Return the part of a configuration that is stored; a `known` catalog's state saves converting it."""
     catalog = config.catalog
+    before, earlier = known or (Catalog(), stored.State())
+    tables = list(earlier.tables[: len(catalog.tables)])
+    counters = list(earlier.counters[: len(catalog.counters)])
+    moved = {id(before.tables[at]): earlier.tables[at] for at in differing(before.tables, catalog.tables)}
+    for at in differing(catalog.tables, before.tables):
+        schema = catalog.tables[at]
+        tables[at : at + 1] = [moved.get(id(schema)) or table_of(schema, catalog.next_columns[at])]
+    for at in differing(catalog.counters, before.counters):
+        each = catalog.counters[at]
+        counters[at : at + 1] = [
+            stored.Counter(each.table, each.column, each.last, each.stamp, each.is_called)
+        ]
     state = partial(
         stored.State,
-        tables or tuple(map(table_of, catalog.tables, catalog.next_columns)),
+        tuple(tables),
         catalog.next_table,
         config.loads.jobs,
         tuple(sorted(map(directory_of, config.storages))),
-        counters=tuple(
-            stored.Counter(x.table, x.column, x.last, x.stamp, x.is_called) for x in catalog.counters
-        ),
+        counters=tuple(counters),
         job_writes=tuple(
             stored.JobWrite(x.table, x.job, x.epoch, x.previous, *x.fingerprint) for x in config.loads.writes
         ),
@@ -99,8 +112,11 @@ def _job_write_of(write: stored.JobWrite) -> JobWrite:
 
 def with_counters(state: stored.State, changed: Iterable[stored.Counter]) -> stored.State:
     """Return a state in which some counters are new or have new values."""
-    counters = {(each.table, each.column): each for each in (*state.counters, *changed)}
-    return replace(state, counters=tuple(counters[key] for key in sorted(counters)))
+    counters, key = list(state.counters), attrgetter("table", "column")
+    for each in changed:
+        start, end = bisect_left(counters, key(each), key=key), bisect_right(counters, key(each), key=key)
+        counters[start:end] = [each]
+    return replace(state, counters=tuple(counters))
 
 
 def settled(state: stored.State) -> stored.State:
@@ -165,20 +181,10 @@ def table_of(schema: TableSchema, next_column: int) -> stored.Table:
     )
 
 
-def schemas_of(
-    state: stored.State, known: Iterable[tuple[stored.Table, TableSchema]] = ()
-) -> dict[int, TableSchema]:
-    """Return the stored tables by id, with their derived fields and without locks.
-
-    `known` pairs the tables of another state with their schemas, which saves converting them again.
-    """
-    tables = {each.id: each for each in state.tables}
-    reused = {each.id: schema for each, schema in known if tables.get(each.id) == each}
-    schemas = [reused.get(each.id) or _schema(each) for each in state.tables]
-    return {
-        schema.id: schema
-        for schema in linked(with_sequence_rules(placed(schemas), reused.values()), list(reused.values()))
-    }
+def schemas_of(state: stored.State) -> dict[int, TableSchema]:
+    """Return the stored tables by id, with their derived fields and without locks."""
+    schemas = list(map(_schema, state.tables))
+    return {schema.id: schema for schema in linked(with_sequence_rules(placed(schemas), ()), ())}
 
 
 def _schema(table: stored.Table) -> TableSchema:

@@ -115,7 +115,7 @@ class CheckpointReader:
     ) -> None:
         self.source, self.folder, self.manifest = source, folder, manifest
         self.extents: dict[Hashable, stored.Extents] = {}
-        self._schemas = schemas_of(manifest.state)
+        self.schemas = schemas_of(manifest.state)
         self._progress = progress
         self._n_read = 0
         self._n_bytes = sum(size_of(each) for rows in manifest.tables for each in rows.buffers)
@@ -142,7 +142,7 @@ class CheckpointReader:
 
     def _prepare(self, engine: Engine, scope: Scope) -> None:
         engine.set_ranges(scope)
-        for schema in self._schemas.values():
+        for schema in self.schemas.values():
             engine.create_table(schema)
         engine.import_chunk(load_records(self.manifest.loads))
 
@@ -156,7 +156,7 @@ class CheckpointReader:
 
     def _chunks(self) -> Iterator[TransferChunk]:
         for number, each in enumerate(self.manifest.chunks):
-            schema, data = self._schemas[each.table], b"".join(self._read(each.extents))
+            schema, data = self.schemas[each.table], b"".join(self._read(each.extents))
             try:
                 chunk = EncodedChunk(schema.id, schema.version, each.load, 0, data).decoded(schema)
             except ValueError as error:
@@ -176,7 +176,7 @@ class CheckpointReader:
             self._progress.update(f"read {self._n_read / 1e6:,.0f} of {self._n_bytes / 1e6:,.0f} MB")
 
     def _malformed(self, table: int, error: Exception) -> DiskError:
-        problem = f"the rows of table {self._schemas[table].name!r} are malformed: {error}"
+        problem = f"the rows of table {self.schemas[table].name!r} are malformed: {error}"
         return damaged(self.source, f"{self.folder}/{MANIFEST}", problem)
 
 

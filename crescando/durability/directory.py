@@ -11,21 +11,24 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from posixpath import basename
 
 import msgspec
 from msgspec.structs import replace
 
 from crescando._logs import get_logger
+from crescando.durability.catalog import directory_of
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
 from crescando.durability.format import VERSION, Marker
 from crescando.durability.journal import DiskJournal
 from crescando.durability.local_disk import LocalDisk, LocalSource
-from crescando.durability.lock import LOCK, SHARED_LOCK, DirectoryLock
-from crescando.durability.log import segment_path, segments
+from crescando.durability.lock import LOCK, PARTICIPANTS, SHARED_LOCK, DirectoryLock
+from crescando.durability.log import close_log, segment_path, segments
 from crescando.durability.manifest import MANIFEST, read_manifest
 from crescando.durability.recovery import DamagedCheckpointError, Recovery, Reusable, generation_path
 from crescando.durability.roster_file import ROSTER
+from crescando.durability.row_files import unlisted_files
 from crescando.durability.sealed_json import is_intact, sealed
 from crescando.durability.set_aside import (
     HINT,
@@ -52,7 +55,7 @@ _OTHER_KIND = {
 _CLOSE_S = 10.0
 """How long closing waits for the disk's thread, which can no longer change anything."""
 
-_IGNORED = {LOCK, SHARED_LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
+_IGNORED = {LOCK, SHARED_LOCK, PARTICIPANTS, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 
 _log = get_logger(__name__)
 
@@ -127,6 +130,12 @@ def restored(
             recovery.exclude(error)
 
 
+def _is_sole_replica(me: ProcessId, config: StoreConfig, recovery: Recovery) -> bool:
+    """Return whether a process was and remains the only one, with files of a format that logs progress."""
+    names = [each.name for each in recovery.replicas if each.logs_progress]
+    return len(recovery.replicas) == 1 and names == [directory_of(me)] and set(config.storages) == {me}
+
+
 @contextmanager
 def locked(path: str | os.PathLike[str], kind: type[LocalDisk] = LocalDisk) -> Iterator[LocalDisk]:
     """Create a data directory if necessary and hold its lock.
@@ -158,8 +167,10 @@ class DataDirectory:
     identifies the attempt; a node that joins a running cluster only calls `commit`.
     """
 
-    def __init__(self, disk: Disk, settings: Durability, kind: str = "embedded") -> None:
-        self.disk = disk
+    def __init__(
+        self, disk: Disk, settings: Durability, kind: str = "embedded", *, is_shared: bool = False
+    ) -> None:
+        self.disk, self._is_shared = disk, is_shared
         self._settings = settings
         marker = read_marker(disk)
         self._kind = kind
@@ -172,13 +183,15 @@ class DataDirectory:
     def begin(self, recovery: Recovery) -> None:
         """Start the generation after the recovered one, discarding an interrupted attempt at it."""
         generation = recovery.generation + 1
-        self._write_marker(replace(self.marker, prepared=""))
+        self.remove_unreferenced(recovery)
+        if self.marker.prepared:
+            self._write_marker(replace(self.marker, prepared=""))
         for number in self._generations():
             if number > generation:
                 raise damaged(self.disk, MARKER, f"is older than {generation_path(number)}")
         root = generation_path(generation)
         folders = [f"{root}/{name}" for name in self.disk.names(root)]
-        has_writes = any(self.disk.read(segment_path(x, n)) for x in folders for n in segments(self.disk, x))
+        has_writes = any(self._has_own_log(folder, recovery) for folder in folders)
         is_ahead = any(
             read_manifest(self.disk, folder).position > recovery.position
             for folder in folders
@@ -191,26 +204,68 @@ class DataDirectory:
         self.disk.remove(root)
         self._generation = generation
 
+    def _has_own_log(self, folder: str, recovery: Recovery) -> bool:
+        """Return whether a process of the next generation has logged more than it has linked."""
+        old = f"{generation_path(recovery.generation)}/{basename(folder)}"
+        linked = segments(self.disk, old)
+        for number in segments(self.disk, folder):
+            data = self.disk.read(segment_path(folder, number))
+            if data and not (number in linked and data == self.disk.read(segment_path(old, number))):
+                return True
+        return False
+
+    def remove_unreferenced(self, recovery: Recovery) -> None:
+        """Delete what an interrupted checkpoint or start has left, since it may fill the disk."""
+        self._remove_replaced()
+        for replica in recovery.replicas:
+            if replica.source is self.disk and replica.damage is None:
+                folder = replica.folder
+                drafts = [f"{folder}/{x}" for x in self.disk.names(folder) if x.endswith(TEMP_SUFFIX)]
+                for path in (*drafts, *unlisted_files(self.disk, folder, replica.manifest.file_sizes)):
+                    self.disk.remove(path)
+
     def recover(
-        self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
+        self,
+        me: ProcessId,
+        config: StoreConfig,
+        recovery: Recovery,
+        make_engine: Callable[[], Engine],
+        *,
+        is_full: bool = False,
     ) -> tuple[Engine, DiskJournal]:
-        """Recover an initial storage process's rows and write its first checkpoint."""
+        """Recover an initial storage process's rows and write its first checkpoint.
+
+        If the disk `is_full`, a process whose own files have all rows continues their log instead.
+        """
         engine, reusable = restored(me, config, recovery, make_engine)
-        journal = self.journal(me)
         local = reusable if reusable is not None and reusable.checkpoint.source is self.disk else None
+        if is_full and local is not None and _is_sole_replica(me, config, recovery):
+            (replica,) = recovery.replicas
+            self._set_torn_segments_aside(recovery)
+            journal = self.journal(me, close_log(self.disk, replica.folder, replica.last_number))
+            replica.torn_segment = ""
+            journal.continue_from(local.checkpoint, config, recovery.position)
+            return engine, journal
+        journal = self.journal(me)
         for _ in journal.initialize(config, recovery.position, engine, local):
             recovery.progress.update("writing the rows that have changed")
         return engine, journal
 
-    def journal(self, me: ProcessId) -> DiskJournal:
+    def journal(self, me: ProcessId, first_segment: int = 1) -> DiskJournal:
         """Return the journal of a process that starts empty."""
-        return DiskJournal(self.disk, generation_path(self._generation), me, self._settings)
+        root = generation_path(self._generation)
+        return DiskJournal(
+            self.disk, root, me, self._settings, keeps_receipts=self._is_shared, first_segment=first_segment
+        )
 
-    def prepare(self, recovery: Recovery, start: str = "", *, keeps_old: bool = False) -> None:
-        """Record that the new generation is complete. With `keeps_old`, the old one will be set aside."""
+    def _set_torn_segments_aside(self, recovery: Recovery) -> None:
         # An invalid last record is usually an interrupted write, but it may be a damaged, acknowledged one.
         for segment in recovery.torn_segments(self.disk):
             set_aside_segment(self.disk, segment)
+
+    def prepare(self, recovery: Recovery, start: str = "", *, keeps_old: bool = False) -> None:
+        """Record that the new generation is complete. With `keeps_old`, the old one will be set aside."""
+        self._set_torn_segments_aside(recovery)
         self._remove_replaced()
         replaced = recovery.generation if self.disk in recovery.sources and not keeps_old else 0
         self._write_marker(replace(self.marker, format=VERSION, prepared=start, replaced=replaced))

@@ -93,7 +93,8 @@ def _raw(array: NDArray[Any], dtype: Any) -> memoryview:
     return np.ascontiguousarray(array, dtype).data
 
 
-def _column(values: stored.Values) -> Column:
+def column_of(values: stored.Values) -> Column:
+    """Return a logged column, with memory of its own."""
     kind = DataType(values.type)
     data = np.frombuffer(values.data, PHYSICAL[kind].newbyteorder("<")).astype(PHYSICAL[kind])
     valid = None if values.valid is None else np.frombuffer(values.valid, np.bool_).copy()
@@ -256,10 +257,12 @@ def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
         if at <= after:
             continue
         if isinstance(entry, stored.Write):
-            parameters = _constants(entry.constants) or tuple(map(_column, entry.rows))
+            parameters = _constants(entry.constants) or tuple(map(column_of, entry.rows))
             yield Operation(at, REPLAYER, at, shapes[entry.statement], parameters, (), entry.step)
         elif isinstance(entry, stored.Chunk):
-            rows = EncodedRows.from_bytes(entry.encoded) if entry.encoded else tuple(map(_column, entry.rows))
+            rows = (
+                EncodedRows.from_bytes(entry.encoded) if entry.encoded else tuple(map(column_of, entry.rows))
+            )
             yield LoadStep(
                 at, REPLAYER, -1, (), Stage(entry.load, entry.partition, entry.attempt, entry.chunk, rows)
             )

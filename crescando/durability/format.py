@@ -396,10 +396,19 @@ class LoadEvent(Struct, frozen=True, omit_defaults=True):
     constants: bytes = b""
 
 
+class Delta(Struct, frozen=True, array_like=True):
+    """The ids of the tables that a `Change` drops, the number of all counters, and the indexes of its own."""
+
+    dropped: tuple[int, ...]
+    n_counters: int
+    counter_indexes: tuple[int, ...]
+
+
 class Change(Struct, frozen=True, array_like=True, tag=3):
     """A configuration change; `keeps` are the ranges whose writes this process still receives.
 
-    On disk, `state` omits the tables with the ids `unchanged`, which the segment's previous change has.
+    On disk, `state` omits what the segment's previous change has: as `delta` states or, before format 9, the
+    tables with the ids `unchanged`. One that `is_restart` begins a generation that continues an earlier log.
     """
 
     position: int
@@ -407,6 +416,8 @@ class Change(Struct, frozen=True, array_like=True, tag=3):
     keeps: Ranges
     loads: tuple[LoadEvent, ...]
     unchanged: tuple[int, ...] = ()
+    delta: Delta | None = None
+    is_restart: bool = False
 
 
 class CounterChange(Struct, frozen=True, array_like=True, tag=4):
@@ -426,12 +437,50 @@ class Progress(Struct, frozen=True, array_like=True):
     complete_loads: tuple[str, ...]
 
 
+class Remark(Struct, frozen=True, array_like=True):
+    """What one write of `Counts` has rejected, with the first key and its cause, and what it has returned."""
+
+    write: int
+    key_range: int
+    rejected: int
+    rejection: tuple[tuple[Any, ...], str] | None
+    returned: tuple[Values, ...]
+
+
+class Counts(Struct, frozen=True, array_like=True, gc=False):
+    """The results of writes.
+
+    `words` has 64-bit integers: the writes' message numbers, their positions, their steps, and then for each
+    write the affected rows in each of the `ranges`.
+    """
+
+    words: bytes
+    ranges: Ranges
+    remarks: tuple[Remark, ...]
+
+
+class Receipt(Struct, frozen=True, array_like=True, gc=False):
+    """A client's writes, of which `number` is the last, or its configuration message; see `receipts`."""
+
+    client: str
+    number: int
+    counts: Counts | None = None
+
+
+class Receipts(Struct, frozen=True, array_like=True):
+    """Receipts by client. Clients that were expelled up to the position `forgotten` are missing."""
+
+    clients: dict[str, list[Receipt]]
+    forgotten: int
+
+
 class Record(Struct, frozen=True, array_like=True):
     """One group commit."""
 
     statements: list[Statement]
     entries: list[Entry]
     progress: Progress | None = None
+    receipts: tuple[Receipt, ...] = ()
 
 
 class OpenLoad(Struct, frozen=True):
@@ -498,3 +547,5 @@ class Manifest(Struct, frozen=True):
     chunks: tuple[ChunkRows, ...] = ()
     file_sizes: dict[int, int] = {}
     """Of the files to which those two refer, by number."""
+    receipts: bytes = b""
+    """The `Receipts` of a shared directory, in MessagePack."""

@@ -11,20 +11,24 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
 from math import inf
 from operator import attrgetter
+from posixpath import basename
+from typing import cast
 
 from msgspec.structs import replace
 
 from crescando._threads import Future
+from crescando.catalog.differences import differing
 from crescando.durability import format as stored
-from crescando.durability.catalog import directory_of, state_of, table_of, with_counters
+from crescando.durability.catalog import directory_of, state_of, with_counters
 from crescando.durability.checkpoint import CheckpointReader, CheckpointWriter, Offload, Steps
 from crescando.durability.disk import Disk
 from crescando.durability.entries import event_of, statement_of, values_of
 from crescando.durability.log import LogWriter, segment_path, segments
 from crescando.durability.manifest import MANIFEST
+from crescando.durability.receipts import ReceiptBook
 from crescando.durability.recovery import Reusable
 from crescando.durability.staged_loads import StagedLoads
-from crescando.engine.base import Engine, Results, is_segment_engine
+from crescando.engine.base import Engine, Results, VacuumingEngine, is_segment_engine
 from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
 from crescando.engine.statement.operations import Entry, singles
@@ -38,9 +42,9 @@ from crescando.roles.storage.persistence import (
     LogConfig,
     Trim,
 )
+from crescando.routing.catalog import Catalog
 from crescando.routing.control import HaveLoad
 from crescando.routing.store import StoreConfig
-from crescando.schema import TableSchema
 from crescando.scopes import merged
 from crescando.spec import Durability
 from crescando.types import ProcessId, Scope
@@ -70,18 +74,28 @@ _status = lru_cache(maxsize=64)(JournalStatus)
 class DiskJournal:
     """Implements `roles.storage.persistence.Journal` within one generation (see `directory`)."""
 
-    def __init__(self, disk: Disk, generation: str, me: ProcessId, settings: Durability) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        generation: str,
+        me: ProcessId,
+        settings: Durability,
+        *,
+        keeps_receipts: bool = False,
+        first_segment: int = 1,
+    ) -> None:
+        self._receipts = ReceiptBook() if keeps_receipts else None
         self._disk = disk
         self._generation = generation
         self._folder = f"{generation}/{directory_of(me)}"
         self._me = me
         self._settings = settings
-        self._log = LogWriter(disk, self._folder)
+        self._log = LogWriter(disk, self._folder, first_segment)
         self._writer = CheckpointWriter(disk, self._folder)
         self.predecessor: CheckpointReader | None = None
         """The checkpoint on this disk from which a joining process has its former rows."""
         self._state = stored.State()
-        self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
+        self._catalog = Catalog()  # That from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
         self._position = -1
         self.durable_position = -1
@@ -105,7 +119,7 @@ class DiskJournal:
     ) -> Steps:
         """Write a generation's first checkpoint, which links the files of a `reusable` one on this disk."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
-        self._schemas = config.tables
+        self._catalog = config.catalog
         if reusable is not None:
             old = reusable.checkpoint.manifest
             self._writer.files.inherit(
@@ -113,10 +127,23 @@ class DiskJournal:
             )
             if reusable.is_exact and old.chunks and not is_segment_engine(engine):
                 self._writer.publish(
-                    replace(old, number=1, position=position, state=self._state, complete_loads=())
+                    replace(
+                        old, number=1, position=position, state=self._state, complete_loads=(), receipts=b""
+                    )
                 )
                 return
+        _trim_strings(engine, has_clients=False)
         yield from self._begin_checkpoint(engine, self._keeps, iter)
+
+    def continue_from(self, old: CheckpointReader, config: StoreConfig, position: int) -> None:
+        """Instead of `initialize`, link the checkpoint and the closed log of the previous generation."""
+        self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
+        self._catalog, self._writer.manifest = config.catalog, old.manifest
+        self._writer.files.inherit(old.folder, old.manifest.file_sizes, old.extents, keeps_all=True)
+        closed = (segment_path(old.folder, x) for x in range(old.manifest.number, self._log.number))
+        self._disk.link(old.folder, self._folder, [*map(basename, closed), MANIFEST])
+        # This is written with the first commit. Until then, both generations have the same content.
+        self._record.entries.append(stored.Change(position, self._state, self._keeps, (), is_restart=True))
 
     @property
     def is_waiting(self) -> bool:
@@ -126,8 +153,14 @@ class DiskJournal:
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
         if isinstance(step, LogConfig):
             self._is_incremental = is_segment_engine(engine)
+            n_entries = len(self._record.entries)
             self._log_config(step)
             self.record(step.writes, ())
+            if self._receipts is not None and step.message is not None:
+                sender, number = step.message
+                if len(self._record.entries) > n_entries:
+                    self._receipts.add_change(sender, number)
+                self._receipts.follow_members(sender, step.position, step.config.is_member)
         elif isinstance(step, Deferred) and isinstance(step.message, HaveLoad):
             if (load := str(step.message.load)) not in self._loads.unsaved:
                 self._complete_loads += (load,)
@@ -135,6 +168,11 @@ class DiskJournal:
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()
+            self._writer.files.purges = step.purges
+            if step.purges and self._receipts is not None:
+                self._receipts.forget_rows()
+            if step.is_requested:
+                _trim_strings(engine, has_clients=True)
             self._steps = self._begin_checkpoint(engine, held, self._offload)
         elif isinstance(step, Trim):
             self._flush()
@@ -147,6 +185,9 @@ class DiskJournal:
         for result in results:
             for each in result.failed:
                 failed.add((result.to, each.number))
+            if self._receipts is not None:
+                for written in result.written:
+                    self._receipts.add_writes(result.to, written)
         logged = self._record.entries
         for entry in writes_of(entries):
             if type(entry) is Operation:
@@ -167,6 +208,10 @@ class DiskJournal:
                     logged.append(stored.Chunk(entry.position, work.load, *numbers, (), rows.to_bytes()))
             elif isinstance(work, (Commit, Publish, Abort)):
                 self._loads.end(work.load)
+
+    def acknowledge(self, client: ProcessId, upto: int) -> None:
+        if self._receipts is not None:
+            self._receipts.acknowledge(client, upto)
 
     def note_prepared(self, took_s: float) -> None:
         if self._logged_bytes:
@@ -208,38 +253,33 @@ class DiskJournal:
         return found
 
     def _log_config(self, step: LogConfig) -> None:
-        state, keeps = state_of(step.config, self._stored_tables(step.config)), step.config.wanted(self._me)
+        state, keeps = state_of(step.config, (self._catalog, self._state)), step.config.wanted(self._me)
         if self._writer.manifest is None:  # This process has just joined and holds nothing.
             self._writer.publish(stored.Manifest(1, step.position, state, (), complete_loads=()))
             old_rows, self.predecessor = self.predecessor, None
             if old_rows is not None:
                 self._writer.files.inherit(old_rows.folder, old_rows.manifest.file_sizes, old_rows.extents)
         elif step.loads or (state, keeps) != (self._state, self._keeps):
-            old = set(self._state.counters)
-            changed = tuple(each for each in state.counters if each not in old)
+            before, after = self._state.counters, state.counters
+            old = {before[at] for at in differing(before, after)}
+            changed = tuple(after[at] for at in differing(after, before) if after[at] not in old)
             self._record.entries.append(
                 stored.Change(step.position, state, keeps, tuple(map(event_of, step.loads)))
                 if step.loads or (state, keeps) != (with_counters(self._state, changed), self._keeps)
                 else stored.CounterChange(step.position, changed)
             )
         self._state, self._keeps, self._position = state, keeps, step.position
-        self._schemas = step.config.tables
+        self._catalog = step.config.catalog
         self._is_progress_due |= step.is_sync
         if self._complete_loads:
             open_loads = {str(load.id) for load in step.config.loads.open}
             self._complete_loads = tuple(load for load in self._complete_loads if load in open_loads)
 
-    def _stored_tables(self, config: StoreConfig) -> tuple[stored.Table, ...]:
-        """Convert the definitions that have changed; the others keep their identity."""
-        if config.tables is self._schemas:
-            return self._state.tables
-        known = dict(zip(map(id, self._schemas), self._state.tables, strict=True))
-        pairs = zip(config.tables, config.catalog.next_columns, strict=True)
-        return tuple([known.get(id(each)) or table_of(each, next_column) for each, next_column in pairs])
-
     def _flush(self) -> int:
         record = self._record
-        if not (record.entries or self._is_progress_due):
+        if self._receipts is not None and (receipts := self._receipts.take_unlogged()):
+            record = replace(record, receipts=receipts)
+        if not (record.entries or record.receipts or self._is_progress_due):
             return 0
         self._record, self._shapes = stored.Record([], []), {}
         # A chunk whose bytes arrived late has an earlier position than its neighbours.
@@ -250,7 +290,7 @@ class DiskJournal:
             self._is_progress_due, last = False, self._position
             record = replace(record, progress=stored.Progress(self._position, self._complete_loads))
         # Other processes act on the progress, so it is durable under either setting.
-        is_synced = self._settings.sync == "fsync" or record.progress is not None
+        is_synced = (self._settings.sync == "fsync" and bool(record.entries)) or record.progress is not None
         n_bytes = self._log.append(record, sync=is_synced)
         if is_synced:
             self.durable_position = last
@@ -264,6 +304,8 @@ class DiskJournal:
         manifest = stored.Manifest(
             self._log.number, self._position, self._state, merged(held), complete_loads=self._complete_loads
         )
+        if self._receipts is not None:
+            manifest = replace(manifest, receipts=self._receipts.encoded())
         self._logged_bytes, self._replay_s = 0, 0.0
         self._loads.on_checkpoint_begun()
         return self._complete_checkpoint(self._writer.begin(engine, manifest, held, offload))
@@ -309,3 +351,8 @@ class DiskJournal:
             ):
                 self._disk.remove(f"{self._generation}/{name}/{MANIFEST}")
                 self._disk.remove(f"{self._generation}/{name}")
+
+
+def _trim_strings(engine: Engine, *, has_clients: bool) -> None:
+    if hasattr(type(engine), "trim_strings"):
+        cast("VacuumingEngine", engine).trim_strings(has_clients=has_clients)

@@ -10,6 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import stat
@@ -31,7 +32,9 @@ from crescando.errors import DiskError
 from crescando.runtime.scan_threads import ScanThreads
 
 _APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
-_CREATE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | getattr(os, "O_BINARY", 0)
+
+RESERVE_BYTES = 2 << 20
+"""The space that a running store leaves for the next opening, which must write before it can delete rows."""
 
 _Stamp = tuple[int, int, int] | None
 """The device, inode and change time of a file; None if it does not exist."""
@@ -103,11 +106,22 @@ class LocalDisk(LocalSource):
         with self._reading(MARKER):
             self._marker_checksum = self._checksum(MARKER)
         self._manifest_checksums: dict[str, int] = {}
+        self._reserve_bytes = self._unchecked_bytes = 0
+
+    def keep_reserve(self) -> None:
+        """Leave some space unused from now on. A nearly full disk must still take the deletion of rows."""
+        with suppress(OSError):
+            self._reserve_bytes = min(RESERVE_BYTES, shutil.disk_usage(self.root).free // 2)
+
+    def forget_failure(self) -> None:
+        """Accept writes again. The caller must discard all that it has built on this disk, and recover."""
+        self._refusal = None
 
     def write(self, path: str, data: bytes | memoryview) -> None:
         with self._writing(path):
             self._make_directory(dirname(path))
-            descriptor = self._open(path + TEMP_SUFFIX, _CREATE)
+            self._require_space(len(data))
+            descriptor = self._create(path + TEMP_SUFFIX)
         try:  # Without the mutex, so that the log does not wait for a checkpoint.
             with open(descriptor, "wb") as file:
                 file.write(data)
@@ -133,6 +147,7 @@ class LocalDisk(LocalSource):
                 self._check(self._marker_path)
                 file = self._file_to_append(path)
                 self._check_file(file)
+                self._require_space(len(data))
                 n_written = os.write(file.descriptor, data)
                 while n_written < len(data):
                     n_written += os.write(file.descriptor, memoryview(data)[n_written:])
@@ -201,6 +216,19 @@ class LocalDisk(LocalSource):
     def _open(self, path: str, flags: int) -> int:
         return os.open(self.lock.locate(path), flags, 0o666, dir_fd=self.lock.descriptor)
 
+    def _create(self, path: str) -> int:
+        with suppress(FileNotFoundError):
+            os.unlink(self.lock.locate(path), dir_fd=self.lock.descriptor)
+        return self.lock.ownership.create_file(self.lock.locate(path))
+
+    def _require_space(self, n_bytes: int) -> None:
+        """Refuse a write that would use up the reserve. Small ones are checked together."""
+        self._unchecked_bytes += n_bytes
+        if self._reserve_bytes and self._unchecked_bytes > self._reserve_bytes // 4:
+            self._unchecked_bytes = 0
+            if shutil.disk_usage(self.root).free - n_bytes < self._reserve_bytes:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
     def _is_directory(self, path: str) -> bool:
         with suppress(FileNotFoundError):
             return stat.S_ISDIR(os.stat(self.lock.locate(path), dir_fd=self.lock.descriptor).st_mode)
@@ -209,7 +237,7 @@ class LocalDisk(LocalSource):
     def _make_directory(self, path: str) -> None:
         if path and not self._is_directory(path):
             self._make_directory(dirname(path))
-            os.mkdir(self.lock.locate(path), 0o700, dir_fd=self.lock.descriptor)
+            self.lock.ownership.create_directory(self.lock.locate(path))
             self._sync_directory(dirname(path))
 
     def _sync_directory(self, path: str) -> None:

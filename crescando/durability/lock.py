@@ -15,11 +15,12 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from crescando.durability.disk import sync_directory, unwritable
+from crescando.durability.ownership import Ownership
 from crescando.errors import DiskError
 
 LOCK = "store.lock"
 
-SHARED_LOCK = "shared.lock"
+SHARED_LOCK, PARTICIPANTS = "shared.lock", "participants"
 """See `cluster.sharing_locks`."""
 
 
@@ -52,6 +53,10 @@ class LockFile:
         """Return the content of the file."""
         return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
 
+    def write(self, data: bytes) -> None:
+        """Replace the content in place, which normally needs no free space."""
+        os.ftruncate(self.descriptor, os.pwrite(self.descriptor, data, 0))
+
     def close(self) -> None:
         """Release the lock and the descriptor. Closing again has no effect."""
         if self in _lock_files:
@@ -63,9 +68,13 @@ class LockFile:
 _lock_files: set[LockFile] = set()
 
 
-def in_use(root: Path) -> DiskError:
+class InUseError(DiskError):
+    """Another store has locked the directory."""
+
+
+def in_use(root: Path) -> InUseError:
     """Return the error for a directory that another store has locked."""
-    return DiskError(
+    return InUseError(
         str(root),
         "is in use by another store; close that one, open both with shared=True, or reach it with "
         "crescando.connect() once its server has started or its program has called serve()",
@@ -135,12 +144,15 @@ class DirectoryLock:
         if sys.platform == "win32":
             import filelock
 
+            self.ownership = Ownership(self.root, None)
             stack.enter_context(filelock.FileLock(self.root / LOCK, timeout=0, thread_local=False))
             self._identities = {path: path.stat() for path in (self.root, self.root / LOCK)}
             return
         self.descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, self.descriptor)
-        file = LockFile(LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, self.descriptor)
+        self.ownership = Ownership(self.root, self.descriptor)
+        self.ownership.touch(LOCK)
+        file = LockFile(LOCK, os.O_RDWR | os.O_NOFOLLOW, self.descriptor)
         stack.callback(file.close)
         if not file.try_lock():
             raise in_use(self.root)
@@ -173,10 +185,10 @@ class DirectoryLock:
         """
         self.check()
         self._remove_folder(name)
-        os.mkdir(self.locate(name), 0o700, dir_fd=self.descriptor)
+        self.ownership.create_directory(self.locate(name), is_private=True)
         with ExitStack() as stack:
             stack.callback(self._remove_folder, name)
-            folder = os.open(self.locate(name), os.O_RDONLY, dir_fd=self.descriptor)
+            folder = os.open(self.locate(name), os.O_RDONLY | os.O_NOFOLLOW, dir_fd=self.descriptor)
             stack.callback(os.close, folder)
             pinned = Path(f"/proc/self/fd/{folder}")
             yield pinned if pinned.is_dir() else self.root / name

@@ -13,14 +13,17 @@ from __future__ import annotations
 
 import re
 import struct
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
 
+from crescando.catalog.differences import changes, differing
 from crescando.durability.disk import Disk, ReadableDisk
-from crescando.durability.format import Change, Entry, Record, Table
+from crescando.durability.format import Change, Delta, Entry, Record, State
 from crescando.errors import DiskError
 
 SEGMENT_BYTES = 16 << 20
@@ -30,6 +33,7 @@ _MAGIC = b"CRLG"
 _HEADER = struct.Struct("<4sQII")
 """Magic, payload length, payload checksum, header checksum."""
 
+_ID = attrgetter("id")
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(Record)
 
@@ -49,25 +53,39 @@ def _header_checksum(offset: int, length: int, checksum: int) -> int:
 
 
 class _Definitions:
-    """The tables of a segment's latest configuration change, which the next one need not repeat."""
+    """The state of a segment's latest configuration change, which the next one need not repeat."""
 
     def __init__(self) -> None:
-        self._tables: dict[int, Table] = {}
+        self._state = State()
 
     def omitted(self, entry: Entry) -> Entry:
         if type(entry) is not Change:
             return entry
-        old, self._tables = self._tables, {x.id: x for x in entry.state.tables}
-        changed = {key: x for key, x in self._tables.items() if old.get(key) is not x}
-        unchanged = tuple([key for key in self._tables if key not in changed])
-        return replace(entry, state=replace(entry.state, tables=tuple(changed.values())), unchanged=unchanged)
+        old, new = self._state, entry.state
+        self._state = new
+        removed, added = changes(old.tables, new.tables)
+        dropped = {each.id for each in removed} - {each.id for each in added}
+        indexes = tuple(differing(new.counters, old.counters))
+        state = replace(new, tables=tuple(added), counters=tuple(new.counters[at] for at in indexes))
+        return replace(entry, state=state, delta=Delta(tuple(sorted(dropped)), len(new.counters), indexes))
 
     def restored(self, entry: Entry) -> Entry:
         if type(entry) is not Change:
             return entry
-        self._tables = {x: self._tables[x] for x in entry.unchanged} | {x.id: x for x in entry.state.tables}
-        tables = tuple([self._tables[key] for key in sorted(self._tables)])
-        return replace(entry, state=replace(entry.state, tables=tables), unchanged=())
+        old, new, delta = self._state, entry.state, entry.delta
+        if delta is None:
+            unchanged = set(entry.unchanged)
+            tables, counters = [each for each in old.tables if each.id in unchanged], list(new.counters)
+        else:
+            tables, counters = list(old.tables), list(old.counters[: delta.n_counters])
+            for key in delta.dropped:
+                del tables[bisect_left(tables, key, key=_ID)]
+            for at, counter in zip(delta.counter_indexes, new.counters, strict=True):
+                counters[at : at + 1] = [counter]
+        for each in new.tables:
+            tables[bisect_left(tables, each.id, key=_ID) : bisect_right(tables, each.id, key=_ID)] = [each]
+        self._state = replace(new, tables=tuple(tables), counters=tuple(counters))
+        return replace(entry, state=self._state, unchanged=(), delta=None)
 
 
 def _converted(record: Record, convert: Callable[[Entry], Entry]) -> Record:
@@ -76,15 +94,15 @@ def _converted(record: Record, convert: Callable[[Entry], Entry]) -> Record:
 
 
 class LogWriter:
-    """Appends records to a new log."""
+    """Appends records to a log, from a new segment on."""
 
-    def __init__(self, disk: Disk, folder: str) -> None:
-        self.number = 1
+    def __init__(self, disk: Disk, folder: str, number: int = 1) -> None:
+        self.number = number
         self._disk = disk
         self._folder = folder
         self._size = 0
         self._definitions = _Definitions()
-        disk.write(segment_path(folder, 1), b"")
+        disk.write(segment_path(folder, number), b"")
 
     def append(self, record: Record, *, sync: bool) -> int:
         """Append one record and return its size."""
@@ -107,10 +125,27 @@ class LogWriter:
         self.number, self._size, self._definitions = self.number + 1, 0, _Definitions()
 
     def _append(self, frame: bytearray, *, sync: bool) -> None:
-        length, checksum = len(frame) - _HEADER.size, crc32(memoryview(frame)[_HEADER.size :])
-        _HEADER.pack_into(frame, 0, _MAGIC, length, checksum, _header_checksum(self._size, length, checksum))
-        self._disk.append(segment_path(self._folder, self.number), frame, sync=sync)
+        self._disk.append(segment_path(self._folder, self.number), _framed(frame, self._size), sync=sync)
         self._size += len(frame)
+
+
+def _framed(frame: bytearray, offset: int) -> bytearray:
+    """Fill in the header that precedes a payload."""
+    length, checksum = len(frame) - _HEADER.size, crc32(memoryview(frame)[_HEADER.size :])
+    _HEADER.pack_into(frame, 0, _MAGIC, length, checksum, _header_checksum(offset, length, checksum))
+    return frame
+
+
+def close_log(disk: Disk, folder: str, number: int) -> int:
+    """Make the last segment of a log immutable, without any torn record; return the number of the next."""
+    last = Segment(disk, folder, number)
+    if last.is_empty:
+        return number
+    if last.is_torn:
+        disk.write(last.path, disk.read(last.path, 0, last.end))
+    disk.write(segment_path(folder, number + 1), b"")
+    disk.append(last.path, _framed(bytearray(_HEADER.size), last.end), sync=True)
+    return number + 1
 
 
 class DamagedLogError(DiskError):

@@ -19,6 +19,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from crescando._logs import get_logger
+from crescando.catalog.differences import changes
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, schemas_of, settled
 from crescando.durability.checkpoint import CheckpointReader, copy_rows, load_records
@@ -28,6 +29,7 @@ from crescando.durability.gaps import describe_gaps, find_gap, is_continued, may
 from crescando.durability.log import segment_path, segments
 from crescando.durability.manifest import MANIFEST
 from crescando.durability.progress import Progress, Report
+from crescando.durability.receipts import OUTCOMES
 from crescando.durability.replay import Stream, batches, merge_logs, reclaiming
 from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
@@ -101,7 +103,7 @@ class Recovery:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
         self.progress = Progress(f"recovering {sources[0].describe(root) if sources else root}", report)
-        folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
+        folders = [(x, f"{root}/{name}") for x in sources for name in x.names(root) if name != OUTCOMES]
         skipped: dict[str, DiskError] = {}
         if is_tolerant:
             found = list(_read_intact(folders, skipped))
@@ -353,15 +355,20 @@ def rebuild(
         error = DamagedCheckpointError(cause.path, cause.problem)
         error.replica = replica
         raise error from cause
-    tables: Mapping[int, TableSchema] = schemas_of(manifest.state)
+    tables, definitions = dict(checkpoint.schemas), manifest.state.tables
     loads = {load.begin.load for load in manifest.loads}
     for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):
-        if isinstance(step, tuple):
-            change, after = step
-            engine.execute([step_of(event, change.position) for event in change.loads])
-            loads.update(event.load for event in change.loads)
-            _change_tables(engine, tables, after)
-            tables = after
+        if isinstance(step, stored.Change):
+            if step.is_restart:
+                _abort_loads(engine, loads, step.position)
+            if step.loads:
+                engine.execute([step_of(event, step.position) for event in step.loads])
+            loads.update(event.load for event in step.loads)
+            # No write depends on what a definition derives from other tables, which is added at the end.
+            removed, added = changes(definitions, step.state.tables)
+            after, definitions = schemas_of(stored.State(tuple(added))), step.state.tables
+            _change_tables(engine, {each.id: tables.pop(each.id) for each in removed}, after)
+            tables |= after
             continue
         n_replayed += len(step)
         progress.update(f"replayed {n_replayed:,} writes of the log")
@@ -371,11 +378,17 @@ def rebuild(
                 replica.folder,
                 f"the write at position {failed.position} cannot be replayed: {failed.text}",
             )
-    # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
-    engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
-    engine.import_chunk(load_records(()))
-    _change_tables(engine, tables, schemas_of(final))
+    _abort_loads(engine, loads, replica.position)
+    if tables != checkpoint.schemas or final.tables != manifest.state.tables:
+        _change_tables(engine, tables, schemas_of(final))
     return checkpoint
+
+
+def _abort_loads(engine: Engine, loads: set[str], position: int) -> None:
+    """Forget the loads of a generation, whose clients are gone. Aborting a finished one does nothing."""
+    engine.execute([step_of(stored.LoadEvent("abort", load), position) for load in sorted(loads)])
+    engine.import_chunk(load_records(()))
+    loads.clear()
 
 
 def _change_tables(

@@ -11,20 +11,19 @@ import heapq
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.durability import format as stored
-from crescando.durability.catalog import schemas_of
 from crescando.durability.entries import Replayed, replayed
 from crescando.engine.base import Engine, ReclaimingEngine
 from crescando.engine.plan import make_plan
 from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import Column, Operation, Parameter, Shape
+from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Shape
 from crescando.engine.validate import StaleShape
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 
-T = TypeVar("T")
+Step = list[Operation | LoadStep] | stored.Change
 
 Stream = Iterable[Replayed | None]
 """Log entries, with None after the last one of each record."""
@@ -38,6 +37,9 @@ KEYED_ROWS = 8
 
 RECLAIM_BYTES = 4 << 20
 """Unused memory is freed when the engine has grown by a quarter plus this many bytes."""
+
+SMALL_BYTES = 4096
+"""The size of an insert whose rejected rows cannot waste much."""
 
 _SHAPES_MAX = 4096
 
@@ -81,11 +83,8 @@ def _keyed(log: Stream) -> Iterator[tuple[tuple[int, int], Replayed | None]]:
             record = {}
 
 
-def batches(
-    entries: Stream, tables: Mapping[int, TableSchema]
-) -> Iterator[list[Operation | LoadStep] | tuple[stored.Change, Mapping[int, TableSchema]]]:
-    """Yield batches to execute and, between them, configuration changes with the tables that they leave."""
-    definitions: Sequence[stored.Table] = ()
+def batches(entries: Stream, tables: Mapping[int, TableSchema]) -> Iterator[Step]:
+    """Yield batches to execute and configuration changes, which the caller must apply to `tables`."""
     batch: list[Operation | LoadStep] = []
     n_rows = n_bytes = 0
     is_complete = False
@@ -104,9 +103,7 @@ def batches(
             n_rows += len(entry.parameters[0]) if entry.shape.columns else _cost(entry.shape, tables, costs)
             n_bytes += _size(entry.parameters)
         elif isinstance(entry, stored.Change):
-            tables = schemas_of(entry.state, [(each, tables[each.id]) for each in definitions])
-            definitions = entry.state.tables
-            yield entry, tables
+            yield entry
         else:
             yield [entry]
     if batch:
@@ -142,7 +139,7 @@ def _size(parameters: Iterable[Any]) -> int:
     return n_bytes
 
 
-def reclaiming(engine: Engine, steps: Iterable[T]) -> Iterator[T]:
+def reclaiming(engine: Engine, steps: Iterable[Step]) -> Iterator[Step]:
     """Yield steps, and free deleted rows and strings between them, so that replay fits the memory limit."""
     if not isinstance(engine, ReclaimingEngine):
         yield from steps
@@ -150,8 +147,18 @@ def reclaiming(engine: Engine, steps: Iterable[T]) -> Iterator[T]:
     floor = engine.statistics().get("bytes", 0)
     for step in steps:
         yield step
+        if isinstance(step, stored.Change) or all(map(_is_small_insert, step)):
+            continue  # It leaves little to free, and a measurement visits every table.
         n_bytes = engine.statistics().get("bytes", 0)
         if n_bytes > floor + floor // 4 + RECLAIM_BYTES:
             engine.reclaim()
             floor = n_bytes = engine.statistics()["bytes"]
         floor = min(floor, n_bytes)
+
+
+def _is_small_insert(entry: Operation | LoadStep) -> bool:
+    return (
+        isinstance(entry, Operation)
+        and entry.shape.kind is Kind.INSERT
+        and _size(entry.parameters) < SMALL_BYTES
+    )

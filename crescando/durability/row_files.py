@@ -37,6 +37,12 @@ def _name(number: int) -> str:
     return f"{number:06}.rows"
 
 
+def unlisted_files(source: ReadableDisk, folder: str, listed: Iterable[int]) -> list[str]:
+    """Return the paths of a storage process's files, except those with some numbers."""
+    names = set(source.names(rows_path(folder))).difference(map(_name, listed))
+    return [f"{rows_path(folder)}/{name}" for name in sorted(names)]
+
+
 def size_of(extents: Iterable[Extent]) -> int:
     """Return the total size of some extents."""
     return sum(extent.size for extent in extents)
@@ -69,21 +75,32 @@ class RowFiles:
         The files that hold them, with their sizes.
     rewritten_bytes : int
         The bytes that the last checkpoint wrote in place of others, as opposed to those of new rows.
+    purges : bool
+        Whether `replace_all` keeps only the files that have no outdated bytes at all.
     """
 
     def __init__(self, disk: Disk, folder: str) -> None:
         self.extents: dict[Hashable, Extents] = {}
         self.sizes: dict[int, int] = {}
         self.rewritten_bytes = 0
-        self._disk, self._directory = disk, rows_path(folder)
+        self.purges = False
+        self._disk, self._folder, self._directory = disk, folder, rows_path(folder)
         self._number = 1  # Of the file that is being filled.
         self._content = np.zeros(0, np.uint8)
         self._n_filled = 0
 
-    def inherit(self, folder: str, sizes: Mapping[int, int], extents: Mapping[Hashable, Extents]) -> None:
-        """Begin with some buffers of another directory on this disk, whose files are linked."""
+    def inherit(
+        self,
+        folder: str,
+        sizes: Mapping[int, int],
+        extents: Mapping[Hashable, Extents],
+        *,
+        keeps_all: bool = False,
+    ) -> None:
+        """Begin with some buffers of another directory on this disk. Their files, or all, are linked."""
         self.extents = dict(extents)
-        self.sizes = {each.file: sizes[each.file] for parts in extents.values() for each in parts}
+        needed = sizes if keeps_all else {each.file for parts in extents.values() for each in parts}
+        self.sizes = {number: sizes[number] for number in sorted(needed)}
         self._number = max(self.sizes, default=0) + 1
         if self.sizes:
             self._disk.link(rows_path(folder), self._directory, list(map(_name, self.sizes)))
@@ -100,7 +117,7 @@ class RowFiles:
         self.sizes = {
             number: size
             for number, size in self.sizes.items()
-            if 2 * used[number] >= size and _name(number) in present
+            if used[number] >= (size if self.purges else size / 2) and _name(number) in present
         }
         new_bytes = sum(buffer.size for buffer in buffers.values())
         self.rewritten_bytes = min(old_bytes, new_bytes) - sum(used[number] for number in self.sizes)
@@ -148,8 +165,8 @@ class RowFiles:
 
     def remove_unused(self) -> Iterator[None]:
         """Remove the files without a stored buffer, once the manifest no longer lists them."""
-        for name in sorted(set(self._disk.names(self._directory)).difference(map(_name, self.sizes))):
-            self._disk.remove(f"{self._directory}/{name}")
+        for path in unlisted_files(self._disk, self._folder, self.sizes):
+            self._disk.remove(path)
             yield
 
 

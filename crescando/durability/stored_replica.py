@@ -68,6 +68,11 @@ class StoredReplica:
         return self.folder.rpartition("/")[2]
 
     @property
+    def last_number(self) -> int:
+        """The number of the segment in which the log ends."""
+        return self._last
+
+    @property
     def first_segment(self) -> str:
         """The file with the first entries above the horizon, as error messages show it."""
         return self.source.describe(segment_path(self.folder, self._first))

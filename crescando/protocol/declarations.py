@@ -72,6 +72,7 @@ from crescando.protocol.migration import (
 )
 from crescando.protocol.pins import PinId
 from crescando.protocol.samples import SampleReply, SampleRequest
+from crescando.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.routing.ecast import wire as ecast
 from crescando.routing.ecast.messages import (
     InstanceBatch,
@@ -117,6 +118,8 @@ COMMON = (
     ),
     Declaration(SampleRequest, [(CLIENT, STORAGE)]),
     Declaration(SampleReply, [(STORAGE, CLIENT)]),
+    Declaration(VacuumRequest, [(CLIENT, STORAGE)]),
+    Declaration(VacuumReply, [(STORAGE, CLIENT)]),
     *_each([(CLIENT, STORAGE)], Estimate, Prepare, EndPreparation, Waiting),
     *_each([(STORAGE, CLIENT)], BranchReply, LongTables),
     # Loads, pins and migration.

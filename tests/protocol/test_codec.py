@@ -42,6 +42,7 @@ from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, L
 from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.protocol.samples import SampleReply, SampleRequest
+from crescando.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.ecast.messages import ConfigRequest
@@ -217,6 +218,8 @@ MESSAGES: list[Any] = [
     BranchReply(8, "full", 5, "a reason"),
     LongTables((LongTable(1, 9, {}, RowSample(2, 4.5, {0: SampledColumn(DataType.BYTES, [b"a", None])})),)),
     LongTables((LongTable(1, 70_000, {0: 0.0, 1: 0.5}),)),
+    VacuumRequest(8, (1, 2)),
+    VacuumReply(8, (2,)),
     SampleRequest(8, 1, 0, True),
     SampleReply(8, ((ROWS.columns[0], ROWS.columns[0]),)),
     copying.FetchParts(COPY, 4, 1 << 20),

@@ -19,6 +19,7 @@ from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
 from crescando.query.ddl.locks import lock_tables
 from crescando.query.ddl.qualifiers import with_stored_names
+from crescando.query.ddl.vacuum import vacuum
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import COMPLETED, StatementHandle, StatementRun
 from crescando.schema import DataType, TableSchema
@@ -89,7 +90,7 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
 
 
 class Definition(SqlPlan):
-    """A statement that is neither a change nor CREATE TABLE has no effect, except on ``crescando.reuse``."""
+    """Only changes, CREATE TABLE, VACUUM and the setting ``crescando.reuse`` have an effect."""
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
@@ -104,7 +105,7 @@ class Definition(SqlPlan):
         if self._key == "create index":
             if params or not indexes.try_create_index(dispatcher, self.parsed.tree):
                 return None
-        elif self._key not in ("analyze", "reindex", "vacuum"):
+        elif self._key not in ("analyze", "reindex"):
             return None
         dispatcher.check_usable()
         return StatementHandle(StatementRun(dispatcher, 0.0), COMPLETED)
@@ -116,6 +117,9 @@ class Definition(SqlPlan):
         if self._key == "lock table":
             lock_tables(run, self.parsed)
         parsed = with_stored_names(run, self._context.parsed)
+        if self._key == "vacuum":
+            vacuum(run, parsed.tree)
+            return None
         is_bound = parsed.source is not None and self._key.startswith("create ")
         namespace = namespace_of(parsed.tree.name * is_bound, self._context.catalog)
         try:

@@ -22,6 +22,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.catalog.differences import changes
 from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, Usage, earliest
@@ -56,6 +57,7 @@ from crescando.protocol.migration import (
 )
 from crescando.protocol.requests import Explanation
 from crescando.protocol.samples import SampleRequest
+from crescando.protocol.vacuum import VacuumRequest
 from crescando.roles.limits import StorageLimits
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
 from crescando.roles.storage.activity import Activity
@@ -82,16 +84,19 @@ from crescando.roles.storage.scheduler.backpressure import Backpressure, MemoryG
 from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
 from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResult
 from crescando.roles.storage.slow_cycles import SLOW_CYCLE_S, described
+from crescando.roles.storage.vacuum import VACUUMS_MAX, VacuumJob
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
-from crescando.routing.catalog import difference
 from crescando.routing.control import (
     CloseLoad,
     Compare,
+    CreateTable,
     Drain,
     Follow,
+    MessageId,
     Pin,
     Publish,
+    SetCounter,
     Sync,
     Votes,
     decode_control,
@@ -218,6 +223,7 @@ class Storage:
         self._explains: list[ExplainJob] = []
         self._size_requests: list[SizeJob] = []
         self._digests: list[DigestJob] = []
+        self._vacuums: list[VacuumJob] = []
         self._samples: list[SampleJob] = []
         self.host = ""
         self.usage: Callable[[], Usage] = Usage
@@ -319,6 +325,7 @@ class Storage:
             self.staging.begin(self.config)
         for schema in self.tables:
             self.feeds.alter(schema.id, schema, -1)
+        self.memory.n_tables = len(self.tables)
         self.arrivals.set_tables(self.tables, lambda table: self.config.stores(self.me, table))
         for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
@@ -367,6 +374,8 @@ class Storage:
                 self.multicast.on_message(peer, message, now_s)
             case OutcomesAck() | PageCredit() | Inquire():
                 self.reporter.on_message(peer, message)
+                if self._journal is not None and type(message) is OutcomesAck:
+                    self._journal.acknowledge(peer, message.upto)
             case Attach():
                 self.reporter.on_message(peer, message)
                 if self.preparations.long_tables:
@@ -400,6 +409,11 @@ class Storage:
             case SampleRequest():
                 if sum(job.client == peer for job in self._samples) < SAMPLES_MAX:
                     self._samples.append(SampleJob(peer, message, self.multicast.delivered))
+                else:
+                    self._out.reset.append(peer)
+            case VacuumRequest():
+                if sum(job.client == peer for job in self._vacuums) < VACUUMS_MAX:
+                    self._vacuums.append(VacuumJob(peer, message, self.multicast.delivered))
                 else:
                     self._out.reset.append(peer)
             case SizeRequest():
@@ -645,7 +659,9 @@ class Storage:
             out.wake_at_s, is_active = earliest(out.wake_at_s, self.preparations.wake_at_s), True
             if not self._is_busy and self.preparations.has_work(self._reached):  # A lease may have expired.
                 out.wake_at_s = earliest(out.wake_at_s, now_s + POLL_S)
-        if self._is_checkpointing:
+        if self._vacuums and (reply := self._vacuums[0].reply(self.persistence)) is not None:
+            out.send.append((self._vacuums.pop(0).client, reply))
+        if self._is_checkpointing or self._vacuums:
             out.wake_at_s, is_active = earliest(out.wake_at_s, now_s + POLL_S), True
         self._expiry_s = earliest(caches.wake_at_s, self.staging.expiry_s)
         out.wake_at_s = earliest(out.wake_at_s, self._leased_reads.wake_at_s, self.certifier.wake_at_s)
@@ -691,12 +707,19 @@ class Storage:
         return self.multicast.delivered if self.has_empty_queue else self.executed
 
     @property
+    def _due_vacuum(self) -> VacuumJob | None:
+        job = self._vacuums[0] if self._vacuums else None
+        return job if job is not None and job.needs_engine and job.after <= self._reached else None
+
+    @property
     def _has_maintenance(self) -> bool:
         if self.preparations.is_active and self.preparations.has_work(self._reached):
             return True
         if self._size_requests or self._needs_upkeep or self._transfer_worker.wants_tidying:
             return True
         if (self._digests and self._digests[0].has_begun) or self._samples:
+            return True
+        if self._due_vacuum is not None:
             return True
         if self._is_checkpointing and self._journal is not None and not self._journal.is_waiting:
             return True
@@ -720,7 +743,9 @@ class Storage:
         if not self._has_maintenance:
             return self._next_cycle()
         has_other_work = self._has_operations or self._has_other_work
-        self._pacer.is_repairing = self.transfers.is_repairing or self.preparations.is_active
+        self._pacer.is_repairing = (
+            self.transfers.is_repairing or self.preparations.is_active or bool(self._vacuums)
+        )
         if self._pacer.claim_cycle(now_s, has_other_work=has_other_work):
             return self._maintenance_cycle(now_s)
         if has_other_work:
@@ -802,7 +827,8 @@ class Storage:
             # Read-only transactions send many, so they skip the journal and the other effects.
             self.pins.on_config(message, self.config, at, self._now_s)
             return
-        self._survey_upto = at
+        if not isinstance(body, CreateTable | SetCounter):  # A survey visits every table.
+            self._survey_upto = at
         orders = [] if previous is None else self._load_orders(message, previous)
         writes = self._published_writes(body, message) if isinstance(body, Publish) and body.written else []
         if isinstance(body, Publish):
@@ -811,9 +837,8 @@ class Storage:
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
             foreign = [each for each in writes if not self.config.stores(self.me, each.shape.table)]
-            self.waiting.put(
-                LogConfig(at, self.config, loads, foreign, isinstance(body, Sync | Drain)), at, 0
-            )
+            is_sync, origin = isinstance(body, Sync | Drain), MessageId(message.sender, message.number)
+            self.waiting.put(LogConfig(at, self.config, loads, foreign, is_sync, origin), at, 0)
         if previous is None:
             self.staging.begin(self.config)
         elif not isinstance(body, Publish):
@@ -846,9 +871,11 @@ class Storage:
 
     def _change_tables(self, tables: Sequence[TableSchema], at: int, *, is_joining: bool) -> None:
         """Queue the changes from `tables` to those of the Config."""
-        before = {each.id: each for each in difference(tables, self.tables)}
-        after = {each.id: each for each in difference(self.tables, tables)}
-        self.arrivals.set_tables(self.tables, partial(self.config.stores, self.me))
+        before, after = ({each.id: each for each in side} for side in changes(tables, self.tables))
+        # A routing plug-in may have placed the other tables anew.
+        changed = self.tables if isinstance(self.config, TableConfig) else list(after.values())
+        self.arrivals.set_tables(changed, partial(self.config.stores, self.me), before)
+        self.memory.n_tables = len(self.tables)
         for table in sorted(before.keys() | after.keys()):
             self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)
             if not is_joining and table not in before and isinstance(self.config, TableConfig):
@@ -960,6 +987,7 @@ class Storage:
             tuple(job for job in self._samples if job.after <= self.executed or not self._has_operations),
             self.preparations.take_work(self._reached, self.memory.room, self.held),
             self._needs_upkeep,
+            self._due_vacuum,
         )
         self._cycle_budget = None
         begins_write = any(not job.spent_s for job in maintenance.preparations.running)

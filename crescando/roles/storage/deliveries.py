@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -120,10 +120,15 @@ class DeliveryDecoder:
         self._with_rules: dict[int, TableSchema] = {}
         self._absent: set[int] = set()
 
-    def set_tables(self, tables: Sequence[TableSchema], stores: Callable[[int], bool]) -> None:
-        """Record the catalog at the last configuration message, and which tables this process `stores`."""
-        self._with_rules = {each.id: each for each in tables if each.has_rules}
-        self._absent = {each.id for each in tables if not (each.view or stores(each.id))}
+    def set_tables(
+        self, tables: Sequence[TableSchema], stores: Callable[[int], bool], dropped: Iterable[int] = ()
+    ) -> None:
+        """Record new definitions, and which of those tables this process `stores`."""
+        for table in (*dropped, *(each.id for each in tables)):
+            self._with_rules.pop(table, None)
+            self._absent.discard(table)
+        self._with_rules |= {each.id: each for each in tables if each.has_rules}
+        self._absent |= {each.id for each in tables if not (each.view or stores(each.id))}
 
     def _lacks_tables(self, shape: Shape) -> bool:
         """Return whether a join would read a table that is empty here, because other processes store it."""

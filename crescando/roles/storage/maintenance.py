@@ -33,6 +33,7 @@ from crescando.roles.storage.bulk.preparation_worker import PreparationWork
 from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.storage.samples import SampleJob
+from crescando.roles.storage.vacuum import VacuumJob
 from crescando.types import ProcessId, Scope
 
 BULK_SHARE = 0.5
@@ -165,6 +166,7 @@ class MaintenanceWork:
     samples: tuple[SampleJob, ...] = ()
     preparations: PreparationWork = field(default_factory=PreparationWork)
     needs_upkeep: bool = False
+    vacuum: VacuumJob | None = None
 
     def run(
         self,
@@ -184,6 +186,8 @@ class MaintenanceWork:
         ]
         if self.needs_upkeep:
             jobs.append(partial(TimeBudget.run, steps=cast("TidyingEngine", engine).upkeep()))
+        if self.vacuum is not None:
+            jobs.append(partial(self.vacuum.advance, engine))
         if journal is not None:
             jobs.append(journal.advance)
             for ended in self.preparations.ended:

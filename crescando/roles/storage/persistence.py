@@ -24,7 +24,7 @@ from crescando.engine.statement.load_steps import LoadWork
 from crescando.engine.statement.operations import Entry
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.routing.control import HaveLoad, MessageId, Ready, Sync
-from crescando.types import NO_POSITION, Scope
+from crescando.types import NO_POSITION, ProcessId, Scope
 
 POLL_S = 0.005
 """The interval at which a process checks whether the disk's thread has finished."""
@@ -47,11 +47,15 @@ class LogConfig:
     """Its writes to tables that this process does not store, which are logged without being executed."""
     is_sync: bool = False
     """Whether it is a `Sync` or a `Drain`, whose position is logged although it has no effect."""
+    message: MessageId | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """Begin a checkpoint."""
+    """Begin a checkpoint. One that `purges` keeps no file with outdated bytes."""
+
+    is_requested: bool = False
+    purges: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +102,10 @@ class Journal(Protocol):
         """Add the writes among executed operations to the current group commit."""
         ...
 
+    def acknowledge(self, client: ProcessId, upto: int) -> None:
+        """Note that a client has the outcomes of its messages up to a number. Any thread may call this."""
+        ...
+
     def note_prepared(self, took_s: float) -> None:
         """Record time that a write has spent on a branch, since its replay would take as long."""
         ...
@@ -136,7 +144,8 @@ class Persistence:
         """A checkpoint passes through ``queued``, ``writing``, ``syncing``, ``synced`` and ``trimming``."""
         self._steps: list[JournalStep] = []
         self._covered: int = NO_POSITION
-        self._is_requested = False
+        self._is_requested = self._purges = False
+        self._n_begun = self.n_trimmed = 0
         self._ready_after_next: list[Ready] = []
         self._ready_after_this: list[Ready] = []
         """`Ready` messages that wait for the next checkpoint, and for the one in progress."""
@@ -146,7 +155,12 @@ class Persistence:
 
     def request_checkpoint(self) -> None:
         """Take a checkpoint if anything was logged since the last one began."""
-        self._is_requested = self.status.is_dirty
+        self._is_requested |= self.status.is_dirty
+
+    def request_purge(self) -> int:
+        """Remove all outdated bytes from the files; return the value that `n_trimmed` then has at least."""
+        self._is_requested = self._purges = True
+        return self._n_begun + 1
 
     def is_done(self, *, trimmed: bool) -> bool:
         """Whether every requested checkpoint is written and, with `trimmed`, the log before it deleted."""
@@ -181,7 +195,7 @@ class Persistence:
             elif isinstance(step, Trim):
                 self._phase = "trimming"
         if self._phase == "trimming" and not status.is_writing:
-            self._phase = "idle"
+            self._phase, self.n_trimmed = "idle", self._n_begun
         if self._phase == "writing" and not status.is_writing:
             for message in self._ready_after_this:
                 self._submit(message)
@@ -221,6 +235,8 @@ class Persistence:
         # Loads and repairs do not wait for the trim, which depends on all processes, even a stalled one.
         is_awaited = has_received or self._unsaved or self.status.is_behind
         if (self._phase == "idle" and is_wanted) or (self._phase in ("idle", "syncing") and is_awaited):
-            self._phase, self._is_requested = "queued", False
+            step = Checkpoint(self._is_requested, self._purges)
+            self._phase, self._is_requested, self._purges = "queued", False, False
+            self._n_begun += 1
             self._ready_after_this, self._ready_after_next = self._ready_after_next, []
-            self._put(Checkpoint())
+            self._put(step)

@@ -254,7 +254,7 @@ class Parser(Alterations):
             args["table"] = self.relation() if is_index and self.tolerate("on") else None
         args["cascades"] = self.accept("cascade", "restrict") == "cascade"
 
-    # Statements without effect
+    # Maintenance, and statements without effect
 
     def _comment(self, _node: Node) -> None:
         self.expect("on")

@@ -102,6 +102,7 @@ def _require_analyzed(table: Node, binder: StatementBinder) -> None:
     if table.db in SYSTEM_SCHEMAS or (table.name.startswith("pg_") and not names.relation(written)):
         return
     schema = names.required(written)
+    table.args["stored"] = schema.name
     for name in (each.name for each in table.columns):
         if name not in schema.column_names:
             raise PostgresError("42703", f'column "{name}" of relation "{table.name}" does not exist')

@@ -79,6 +79,9 @@ class _ObservedJournal:
     def advance(self, budget: Any) -> None:
         self._inner.advance(budget)
 
+    def acknowledge(self, client: ProcessId, upto: int) -> None:
+        self._inner.acknowledge(client, upto)
+
     def note_prepared(self, took_s: float) -> None:
         self._inner.note_prepared(took_s)
 

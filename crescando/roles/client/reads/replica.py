@@ -11,6 +11,7 @@ from crescando.protocol.messages import ExplainReply, PinReply, RetireRefused, S
 from crescando.protocol.migration import ProgressReply
 from crescando.protocol.requests import GroupsPage, MultiPartRead, ResultPage
 from crescando.protocol.samples import SampleReply
+from crescando.protocol.vacuum import VacuumReply
 from crescando.roles.client.tracking.records import Completion
 from crescando.types import Position, ProcessId
 
@@ -22,6 +23,7 @@ DirectReply = (
     | WatchReply
     | SizeReply
     | SampleReply
+    | VacuumReply
     | BranchReply
 )
 """The replies to requests other than `ReadReplica`, whose rows arrive as `Results`."""

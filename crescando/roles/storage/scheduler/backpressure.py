@@ -17,6 +17,9 @@ from crescando.roles.limits import UNLIMITED
 MEASURE_S = 0.25
 """Interval between measurements far from the watermark; each visits every segment."""
 
+MEASURED_TABLES = 500
+"""With more tables, the interval grows with their number."""
+
 EXPANSION = 8
 """Assumed bound on the stored bytes per byte of a write, until the next measurement."""
 
@@ -74,7 +77,7 @@ class MemoryGauge:
     def __init__(self, bytes_max: int, watermark: float) -> None:
         self.limit_bytes = bytes_max
         self.watermark = watermark
-        self.n_bytes = 0
+        self.n_bytes = self.n_tables = 0
         self.is_stale = True
         self._unmeasured_bytes = 0
         self._measure_at_s = 0.0
@@ -125,7 +128,7 @@ class MemoryGauge:
         self.is_stale = True
         is_due = is_forced or self.is_due(now_s)
         if is_due:
-            self._measure_at_s = now_s + MEASURE_S
+            self._measure_at_s = now_s + MEASURE_S * max(1, self.n_tables / MEASURED_TABLES)
         return is_due and self.is_limited
 
     def record(self, n_bytes: int) -> str:
