@@ -3,12 +3,13 @@
 A restart ends loads, locks and snapshots, on which a statement with several requests may depend. A paused
 session that has any of those therefore advances in steps: it sends the work that it holds, waits for the
 outcomes, and checks again. So it stops between two such statements, however quickly they follow each other.
+If the holder must wait for some other session, this one continues until the next pause.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from threading import Event, get_ident
@@ -20,7 +21,7 @@ from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
 from crescando.protocol.requests import LoadBegin
-from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.fenced import FencedClient, FindLogged
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
@@ -32,9 +33,12 @@ T = TypeVar("T")
 IDLE_S = 3.0
 """A snapshot that has not been read for this long belongs to an idle transaction, which delays nothing."""
 
+DEFER_S = 2.0
+"""How long a new pin or load waits for a holder whose exit is delayed."""
+
 
 class PausingBackend(ReconnectingBackend):
-    """Holds new work while `paused` is set. `wind_down`, `disconnect` and `wake` belong to the loop."""
+    """Holds new work while `paused` is set. The methods for a handover belong to the loop's thread."""
 
     def __init__(
         self,
@@ -48,8 +52,10 @@ class PausingBackend(ReconnectingBackend):
         self._paused = paused
         self._config: StoreConfig | None = None
         """The configuration after the last step."""
-        self._earlier_changes: set[Hashable] | None = None
-        """The unfinished changes, of any session, that began before the pause."""
+        self._is_excused = self._was_excused = False
+        """Whether it may work although `paused` is set, and whether it has done so under this holder."""
+        self._excused_s = 0.0
+        self._in_doubt_until_s = inf
         self._snapshots: list[PinReplicas] = []
         self._pins: dict[PinId, int] = {}
         """Those that are read in parts, as by an export, with the threads that took them."""
@@ -61,10 +67,31 @@ class PausingBackend(ReconnectingBackend):
         self._held_lease_s = 0.0  # That of the snapshot that the pause holds back.
         super().__init__(make_core, discover, loop, transport, ended)
 
-    def wind_down(self, *, takes_steps: bool) -> bool:
+    @property
+    def is_served(self) -> bool:
+        """Whether it has joined the holder, and has sent the work that it held."""
+        return not self._pump.is_running or (super()._is_connected and not self._held)
+
+    def pause(self) -> None:
+        """Begin a further pause."""
+        self._is_excused, self._config = False, None
+
+    def excuse(self) -> None:
+        """Continue until the next pause. New pins and loads would delay the exit further, so they lag."""
+        now_s = self._loop.scheduler.now_s()
+        if not self._is_excused:
+            self._is_excused = self._was_excused = True
+            self._excused_s = now_s
+            self._begin(self._held_lease_s)
+            self._pump.schedule_turn()
+        elif now_s > self._excused_s + DEFER_S:
+            self._start_deferred(lambda _: True)
+
+    def wind_down(self, *, is_last: bool) -> bool:
         """Advance a paused session; return whether the store can now stop without interrupting it."""
-        if not self._pump.is_running:
+        if self._is_excused or not self._pump.is_running:
             return True
+        takes_steps = self._was_excused or not is_last
         if self.core.has_direct_reads:
             self._snapshot_read_s = self._loop.scheduler.now_s()
         if not self.core.is_idle or self._draining or self._callbacks.keys() - {self._join_token}:
@@ -86,29 +113,44 @@ class PausingBackend(ReconnectingBackend):
         return False
 
     def disconnect(self) -> None:
-        """End the client process, whose store has stopped or is about to. A successor repeats its reads."""
-        self._config = self._earlier_changes = None
+        """End the client process, whose store has stopped or is about to. `wake` resolves its messages."""
+        self.pause()
+        self._was_excused = False
+        self._in_doubt_until_s = min(self._in_doubt_until_s, self._deadline_s())
         self._snapshots, self._pins = [], {}
         for core in (self.core, *self._draining) if self._pump.is_running else ():
-            core.withdraw_reads()
-            core.close("the process that held the shared directory has ended")
+            core.interrupt("the process that held the shared directory has ended", self._is_concurrent)
             self._after_turn(core)
 
-    def wake(self) -> None:
-        """Continue after the pause."""
+    def wake(self, find_logged: FindLogged) -> None:
+        """Continue with a new holder, given what the last one has logged."""
+        self._resolve(find_logged)
         self._begin(self._held_lease_s)
         self._start_deferred(lambda _: True)
+        if self._pump.is_running:
+            self._search()
+
+    def _is_concurrent(self, token: int) -> bool:
+        return (pending := self._operations.get(token)) is not None and pending.is_concurrent
+
+    def _resolve(self, find_logged: FindLogged) -> None:
+        self._in_doubt_until_s = inf
+        for core in (self.core, *self._draining) if self._pump.is_running else ():
+            core.resolve(find_logged)
+            self._after_turn(core)
+
+    def _tick(self) -> None:
+        if self._loop.scheduler.now_s() > self._in_doubt_until_s:
+            self._resolve(lambda *_: None)
+        super()._tick()
 
     def _on_config(self, _position: int, config: StoreConfig) -> None:
         self._config = config
 
     def _awaits_changes(self, config: StoreConfig) -> bool:
-        """Return whether it has an unfinished change, or would only stand still during another's."""
-        owners = _lock_owners(config)
-        changes: set[Hashable] = {*owners, *(each.id for each in config.loads.open)}
-        self._earlier_changes = changes if self._earlier_changes is None else self._earlier_changes & changes
-        has_own = self.core.me in owners or any(each.id in self._loads for each in config.loads.open)
-        return has_own or bool(self._named_locks or self._earlier_changes)
+        """Return whether it has an unfinished change or an advisory lock."""
+        has_load = any(each.id in self._loads for each in config.loads.open)
+        return has_load or self.core.me in _lock_owners(config) or bool(self._named_locks)
 
     def _is_reading_snapshot(self) -> bool:
         since_s = self._loop.scheduler.now_s() - IDLE_S
@@ -129,12 +171,16 @@ class PausingBackend(ReconnectingBackend):
         """Return None, since statements wait for the next holder."""
 
     @property
+    def _is_paused(self) -> bool:
+        return self._paused.is_set() and not self._is_excused
+
+    @property
     def _is_connected(self) -> bool:
         return self._reaches_replicas and super()._is_connected
 
     @property
     def _reaches_replicas(self) -> bool:
-        return not self._paused.is_set() and super()._reaches_replicas
+        return not self._is_paused and super()._reaches_replicas
 
     def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
         super()._schedule(start, done)  # The replicas come and go with the leader.
@@ -216,7 +262,7 @@ class PausingBackend(ReconnectingBackend):
 
     def _begin(self, lease_s: float) -> None:
         self._held_lease_s = lease_s
-        if self._closed or not self._paused.is_set():
+        if self._closed or not self._is_paused:
             super()._begin(lease_s)
 
     def _finish(

@@ -287,6 +287,9 @@ class ReconnectingBackend(LoopBackend):
             return
         while self._held and self._held[0][0] <= self._loop.scheduler.now_s():
             self._reject(self._held.popleft()[1], self._timeout_error())
+        self._search()
+
+    def _search(self) -> None:
         if not self._is_searching and (self.core.is_closed or self.core.multicast.lead is None):
             self._is_searching = True
             self._discover().add_done_callback(self._on_discovered)
@@ -337,6 +340,7 @@ class ReconnectingBackend(LoopBackend):
             if config is None or not config.is_member(core.me):
                 self._loop.loop.call_later(pause_s, self._await_join, core, min(2 * pause_s, TICK_S))
                 return
+            core.joined_position = state.position
             core.confirm_join(state.position if self._is_successor else NO_POSITION)
             if self._is_successor:
                 logger.info("the session has reconnected as %s", core.me)

@@ -187,7 +187,11 @@ class _Confirmation:
             self._agenda.call_at(self._agenda.now_s() + ROUTED_S, self._stop_waiting)
         elif pin.unconfirmed:
             return
-        elif self._is_refused or self._agenda.now_s() >= self._deadline_s:
+        elif (
+            self._is_refused
+            or self._backend.process != pin.id.client
+            or self._agenda.now_s() >= self._deadline_s
+        ):
             self._abandon(pin.error())
         else:
             # The leader's reply names the storage processes that this client has yet to connect to.

@@ -53,6 +53,7 @@ from crescando.errors import (
     LoadGoneError,
     MemoryFullError,
     PluginError,
+    SnapshotExpiredError,
     SpecError,
 )
 from crescando.protocol.loads import RESTORE_JOB
@@ -69,6 +70,9 @@ _FOLDER = f"{generation_path(1)}/backup"
 
 MEMORY_RETRY_S = 10.0
 """How long a restore retries rows that are refused for lack of memory; queued rows cause brief refusals."""
+
+RESTARTS_MAX = 10
+"""How often a backup begins again because its store has restarted, as when a holder is killed."""
 
 _RETRY_S = 0.05
 
@@ -112,6 +116,17 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
         If the directory holds something else or cannot be written.
     """
     _check_session(store)
+    for _ in range(RESTARTS_MAX):
+        process = _backend(store).process
+        try:
+            return _backup(store, path)
+        except SnapshotExpiredError:
+            if process is not None and _backend(store).process == process:
+                raise
+    return _backup(store, path)
+
+
+def _backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
         # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
         state = _pinned_state(pinned, _counters(store))

@@ -29,7 +29,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.locator import Locator
-from crescando.cluster.served import CERTIFICATE, names_directory, served_url
+from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_directory, served_url
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import (
@@ -589,7 +589,7 @@ def connect(
     checked_dialect(dialect)
     cluster = RemoteCluster(
         entries,
-        client_credentials(tls, client),
+        client_credentials(tls, client) if directory is None else ServedCredentials(directory),
         transport=transport,
         directory=directory,
         connect_s=checked_timeout(connect_s, CONNECT_S),

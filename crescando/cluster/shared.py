@@ -1,9 +1,9 @@
 """A directory that several processes open: one holds the rows, and all are its clients.
 
 The holder runs an embedded cluster that serves the directory. A thread in each process watches the
-`sharing_locks`. When the holder announces its exit, the thread pauses the sessions of its process, lets their
-requests finish, and detaches. The first process to find the directory free opens it, and all sessions rejoin
-as after the restart of any cluster. If the holder dies, the outcomes of the writes in flight are unknown.
+`sharing_locks`, and pauses the sessions of its process for the holder's exit (`handover`). The first process
+to find the directory free opens it. All sessions then rejoin as after the restart of any cluster, and resend
+what the log lacks (`durability.receipts`).
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -19,16 +20,17 @@ from typing import Protocol
 from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.backend.pausing import PausingBackend
+from crescando.cluster.handover import POLL_S, Phase, Stage, State
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.remote import RemoteCluster, parse_url
-from crescando.cluster.served import CERTIFICATE
-from crescando.cluster.sharing_locks import POLL_S, Attachment, SharingLocks
-from crescando.errors import DeadlineError, SpecError, TransportError
+from crescando.cluster.served import ServedCredentials
+from crescando.cluster.sharing_locks import Attachment, SharingLocks
+from crescando.durability.receipts import Outcomes
+from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SpecError, TransportError
 from crescando.roles.client.fenced import FencedClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import require_native_threads
 from crescando.spec import ClusterSpec
-from crescando.transport.credentials import FileCredentials
 
 logger = get_logger(__name__)
 
@@ -41,9 +43,16 @@ RETRY_S = 1.0
 JOIN_S = 60.0
 """The least time for which `open` waits for another process to recover the rows and to respond."""
 
-EXIT_S, DRAIN_S = 25.0, 5.0
-"""How long an exiting holder waits for the others, and the last part of that, in which they pause even if
-loads or locks remain. Web servers typically allow a worker 30 s to exit."""
+SERVED_S = 0.1
+"""How long a holder serves a process that was waiting for it, so that more than one request gets through."""
+
+YIELD_S = 0.5
+"""The longest that a program lets younger ones take over first. In a reload, the older ones exit next."""
+
+STEADY_S = 2.0
+"""A program whose last holder has lasted less than this does not yield again."""
+
+_NO_HOLDER = Phase(0)
 
 
 class Held(Protocol):
@@ -59,7 +68,15 @@ class Held(Protocol):
 class Participant:
     """One store's part in a shared directory. After `join`, only its thread changes it, until `leave`."""
 
-    def __init__(self, root: Path, spec: ClusterSpec, start: Callable[[], Held], timeout_s: float) -> None:
+    def __init__(
+        self,
+        root: Path,
+        spec: ClusterSpec,
+        start: Callable[..., Held],
+        timeout_s: float,
+        *,
+        is_command: bool = False,
+    ) -> None:
         if sys.platform == "win32":
             raise SpecError("shared=True is not supported on Windows; use serve(tls=...) and connect()")
         require_native_threads()
@@ -67,19 +84,29 @@ class Participant:
         self.held: Held | None = None
         """The embedded cluster, while this process is the holder."""
         self._start, self._joined_s = start, time.monotonic()
-        self._locks = SharingLocks(root, spec)
+        self._is_command = is_command
+        self._locks = SharingLocks(root, None if is_command else spec)
         self._attachment: Attachment | None = None
+        """That of the current holder or, until there is a successor, of the last."""
+        self._phase, self._is_orphaned = _NO_HOLDER, False
+        self._resumed_s = -math.inf
+        self._served_s: float | None = None
+        """When the holder has served this process; None afterwards."""
+        self._yield_s = 0.0
+        self._vacant_s = math.inf
         self._leaving = threading.Event()
         self._thread: threading.Thread | None = None
 
-    def join(self) -> SharedCluster:
-        """Connect to the holder, or become the holder."""
+    def join(self) -> SharedCluster | None:
+        """Connect to the holder, or become the holder. A command that does so uses `held`, and gets None."""
         try:
             cluster = self._connect()
         except BaseException:
             self.leave(RETRY_S)
             raise
-        cluster._has_joined = True
+        if cluster is None:
+            return None
+        cluster._has_joined, self._served_s = True, math.inf
         self._thread = threading.Thread(
             target=self._watch, args=(cluster,), name="crescando-shared", daemon=True
         )
@@ -96,23 +123,26 @@ class Participant:
         """Release all locks. The holder first waits for the others, and then closes within `timeout_s`."""
         try:
             self._detach()
-            if self.held is not None and not self._locks.announce_exit(EXIT_S):
-                logger.warning("closing %s, although another process is paused or still uses it", self.root)
+            if self.held is not None and not self._locks.announce_exit():
+                logger.warning("closing %s, although another process still uses it", self.root)
         finally:
             self._resign(timeout_s)
             self._locks.close()
 
-    def _connect(self) -> SharedCluster:
+    def _connect(self) -> SharedCluster | None:
         patience_s, cause = max(self.timeout_s, JOIN_S), None
         deadline_s = time.monotonic() + patience_s
         while time.monotonic() < deadline_s:
-            if (attachment := self._attach()) is not None:
+            self._attachment = self._attach()
+            if self._is_command and self.held is not None:
+                return None
+            if self._attachment is not None:
                 try:
-                    return SharedCluster(self, attachment.url)
-                except (DeadlineError, TransportError) as error:  # The holder is busy, or has just died.
+                    return SharedCluster(self, self._attachment.url)
+                except (CredentialsError, DeadlineError, TransportError) as error:  # It is busy, or has died.
                     cause = error
                     self._detach()
-            time.sleep(WATCH_S)
+            time.sleep(2 * POLL_S)
         raise DeadlineError(
             f"the process that holds {self.root} has not responded within {patience_s:g} s; resume or end "
             "it, or raise timeout_s if it is still reading the rows"
@@ -120,16 +150,36 @@ class Participant:
 
     def _attach(self) -> Attachment | None:
         self._locks.check_directory()
-        if self.held is None and self._locks.try_to_hold():
+        self._locks.report(_NO_HOLDER, State.WAITING)
+        if self.held is None and self._is_next() and self._locks.try_to_hold():
             try:
-                self.held = self._start()
-                self.held.serve("127.0.0.1:0", None)
+                self.held = self._start(report_outcomes=self._locks.report_outcomes)
+                self._serve(self.held)
             except BaseException:
                 self._resign(RETRY_S)
                 raise
             logger.info("this process holds %s", self.root)
-        self._attachment = self._locks.attach()
-        return self._attachment
+        return self._locks.attach()
+
+    def _serve(self, held: Held) -> None:
+        try:
+            held.serve("127.0.0.1:0", None)
+            self._locks.admit()
+        except CrescandoError as error:
+            if not self._is_command or self._thread is not None:
+                raise
+            logger.info("other processes must wait for this command: %s", error)
+
+    def _is_next(self) -> bool:
+        """Return whether the directory has been vacant for as long as this process yields to others."""
+        if not self._locks.is_vacant():
+            self._vacant_s = math.inf
+            return False
+        now_s = time.monotonic()
+        self._vacant_s = min(self._vacant_s, now_s)
+        # A command is about to end, and lacks the settings of the programs.
+        yield_s = YIELD_S + 2 * WATCH_S if self._is_command else self._yield_s
+        return now_s >= self._vacant_s + yield_s or not self._locks.others()
 
     def _detach(self) -> None:
         if self._attachment is not None:
@@ -144,9 +194,14 @@ class Participant:
         finally:
             self._locks.resign()
 
+    @property
+    def _interval_s(self) -> float:
+        is_urgent = self._phase == _NO_HOLDER or self._phase.stage != Stage.SERVING
+        return POLL_S if is_urgent else WATCH_S
+
     def _watch(self, cluster: SharedCluster) -> None:
         problem = ""
-        while not self._leaving.wait(RETRY_S if problem else WATCH_S):
+        while not self._leaving.wait(RETRY_S if problem else self._interval_s):
             try:
                 self._follow_holder(cluster)
                 problem = ""
@@ -156,37 +211,36 @@ class Participant:
                 problem = str(error)
 
     def _follow_holder(self, cluster: SharedCluster) -> None:
-        if self._attachment is not None and not self._attachment.is_served():
-            self._drain(cluster, self._attachment)
+        assert self._attachment is not None
+        phase = self._attachment.phase()
+        if self.held is not None and (phase is None or self.held._sessions.failure()):
             cluster._disconnect()
-            self._detach()
-            self._let_younger_processes_go_first()
-        if self.held is not None and (self._attachment is None or self.held._sessions.failure()):
             self._resign(RETRY_S)  # Its disk has failed, or its URL was removed.
-        elif self._attachment is None and not self._leaving.is_set() and self._attach() is not None:
-            cluster._resume()
+        elif phase is None:
+            self._find_successor(cluster, self._attachment)
+        elif phase.stage != Stage.SERVING:
+            self._phase = phase
+            self._locks.report(phase, State.QUIET if cluster._wind_down(phase) else State.BUSY)
+        elif self._served_s is not None:
+            self._phase, now_s = phase, time.monotonic()
+            if cluster._is_served():
+                self._served_s = min(self._served_s, now_s + SERVED_S)
+            if now_s >= self._served_s:
+                self._served_s = None
+            self._locks.report(phase, State.BUSY if self._served_s is None else State.WAITING)
 
-    def _let_younger_processes_go_first(self) -> None:
-        """Delay a takeover by up to half a second. In a reload, the older workers are the next to exit."""
-        while self.held is None and not self._locks.is_vacant():
-            if self._leaving.wait(POLL_S) or self._locks.is_served():
-                return
-        self._leaving.wait(min(0.5, 0.05 * math.log2(1 + time.monotonic() - self._joined_s)))
-
-    def _drain(self, cluster: SharedCluster, attachment: Attachment) -> None:
-        """Pause the sessions where a restart interrupts no statement, unless the holder ends first."""
-        last_step_s = time.monotonic() + EXIT_S - DRAIN_S
-        while not (attachment.has_ended() or self._leaving.is_set()):
-            if cluster._wind_down(takes_steps=time.monotonic() < last_step_s):
-                return
-            time.sleep(POLL_S / 2)
-
-
-class _HolderCredentials(FileCredentials):
-    """The certificate of the current holder, whose absence between two holders is no error."""
-
-    def refresh(self) -> bool:
-        return self.path.exists() and super().refresh()
+    def _find_successor(self, cluster: SharedCluster, last: Attachment) -> None:
+        now_s = time.monotonic()
+        if not self._is_orphaned:
+            cluster._disconnect()
+            self._is_orphaned, self._phase, self._vacant_s = True, _NO_HOLDER, math.inf
+            is_steady = now_s > self._resumed_s + STEADY_S
+            self._yield_s = is_steady * min(YIELD_S, 0.05 * math.log2(1 + now_s - self._joined_s))
+        if (attachment := self._attach()) is not None:
+            with closing(last):
+                self._attachment, self._is_orphaned = attachment, False
+                self._resumed_s, self._served_s = time.monotonic(), math.inf
+                cluster._resume(attachment.url, last.outcomes())
 
 
 class SharedCluster(RemoteCluster):
@@ -196,13 +250,13 @@ class SharedCluster(RemoteCluster):
         self._participant = participant
         self._paused = threading.Event()
         self._has_joined = False
+        self._pause, self._has_holder = 0, True
         super().__init__(
             parse_url(url),
-            _HolderCredentials(participant.root / CERTIFICATE),
+            ServedCredentials(participant.root),
             connect_s=RETRY_S,
             timeout_s=participant.timeout_s,
             transport=participant.spec.transport,
-            directory=participant.root,
         )
 
     @property
@@ -227,26 +281,45 @@ class SharedCluster(RemoteCluster):
 
     # For the participant's thread.
 
-    def _wind_down(self, *, takes_steps: bool) -> bool:
-        def advance() -> bool:
-            unfinished = [x for x in self._pausing_backends() if not x.wind_down(takes_steps=takes_steps)]
-            return not unfinished
+    def _is_served(self) -> bool:
+        return not self._paused.is_set() and all(each.is_served for each in self._pausing_backends())
 
-        self._paused.set()
+    def _wind_down(self, phase: Phase) -> bool:
+        def advance() -> bool:
+            is_new, self._pause, is_quiet = phase.pause != self._pause, phase.pause, True
+            self._paused.set()
+            for backend in self._pausing_backends():
+                if is_new:
+                    backend.pause()
+                if not backend.wind_down(is_last=phase.stage == Stage.ENDING):
+                    is_quiet = False
+                elif phase.stage == Stage.DELAYED:
+                    backend.excuse()
+            return is_quiet
+
         return self._loop.call(advance)
 
     def _disconnect(self) -> None:
-        self._paused.set()
-        for backend in self._pausing_backends():
-            self._loop.call_threadsafe(backend.disconnect)
+        def disconnect() -> None:
+            self._paused.set()
+            self._pause, self._has_holder = 0, False
+            if self._search is not None:
+                self._search.cancel()
+            for backend in self._pausing_backends():
+                backend.disconnect()
 
-    def _resume(self) -> None:
+        self._loop.call_threadsafe(disconnect)
+
+    def _resume(self, url: str, outcomes: Outcomes) -> None:
         def resume() -> None:
             self._locator.forget()  # A forked child of the last holder may keep its sockets open.
-            self._relocate()
+            # Sessions must join no other holder than the one whose outcomes this process can read.
+            self._locator.entries, self._has_holder = parse_url(url), True
+            with suppress(CredentialsError):  # That holder has ended too.
+                self._credentials.refresh()
             self._paused.clear()
             for backend in self._pausing_backends():
-                backend.wake()
+                backend.wake(outcomes.of)
 
         self._disconnect()  # A session that was opened meanwhile may have joined the last holder.
         self._loop.call_threadsafe(resume)
@@ -262,4 +335,4 @@ class SharedCluster(RemoteCluster):
         return backend
 
     async def _find_config(self) -> StoreConfig | None:
-        return None if self._paused.is_set() else await super()._find_config()
+        return await super()._find_config() if self._has_holder else None

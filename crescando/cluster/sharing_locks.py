@@ -1,32 +1,38 @@
 """The file locks by which the processes that share a directory coordinate. Each ends with its process.
 
-- All *participants* hold ``shared.lock`` in shared mode. The first writes its settings there.
+- Each *participant* locks a numbered file in ``participants``, which has its `handover.Status`.
+- Programs also hold ``shared.lock`` in shared mode. The first writes its settings there. A command has no
+  settings of its own, and accepts any.
 - The *holder* locks the directory itself, and then opens it as any store does. Only the store's own lock
   permits writing, and a paused holder keeps that.
-- The holder locks the file with its URL (see `served`), and removes that file to announce its exit.
-- A participant is *attached* while it may have requests in flight. It then holds the holder's ``access``
-  folder in shared mode, so a holder that gets that lock can stop without interrupting anything.
+- The holder locks the file with its URL (see `served`), and publishes its `handover.Phase` beside it.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, fields, is_dataclass
 from importlib import import_module
+from itertools import count
 from pathlib import Path
 
 from crescando._clock import time
+from crescando.cluster.handover import POLL_S, Exit, Phase, State, Status
 from crescando.cluster.served import ACCESS, URL, served_url
 from crescando.composition.components import Components
-from crescando.durability.directory import checked_root
+from crescando.durability.directory import DataDirectory, checked_root, locked
 from crescando.durability.disk import unwritable
-from crescando.durability.lock import SHARED_LOCK, LockFile, make_directory, replaced
-from crescando.errors import DeadlineError, SpecError
-from crescando.spec import ClusterSpec
+from crescando.durability.lock import PARTICIPANTS, SHARED_LOCK, LockFile, make_directory, replaced
+from crescando.durability.ownership import Ownership
+from crescando.durability.receipts import OUTCOMES, Outcomes, recovered_receipts
+from crescando.durability.recovery import Recovery, generation_path
+from crescando.errors import DeadlineError, DiskError, SpecError
+from crescando.spec import ClusterSpec, Durability
 
-POLL_S = 0.01
+PHASE = f"{ACCESS}/phase"
 
 SETTINGS_S = 10.0
 """How long an opener waits for the first participant to write its settings."""
@@ -48,7 +54,7 @@ def settings_of(spec: ClusterSpec) -> dict[str, object]:
 
 
 class SharingLocks:
-    """The locks of one participant, which creates the directory if necessary.
+    """The locks of one participant, which creates the directory if necessary. A command has no `spec`.
 
     Raises
     ------
@@ -56,33 +62,54 @@ class SharingLocks:
         If the other participants have other settings.
     """
 
-    def __init__(self, root: Path, spec: ClusterSpec) -> None:
-        settings = settings_of(spec)
+    def __init__(self, root: Path, spec: ClusterSpec | None) -> None:
         self._root = checked_root(root)
         with ExitStack() as stack:
             try:
                 make_directory(root)
                 self._directory = stack.enter_context(closing(LockFile(root, os.O_RDONLY | os.O_DIRECTORY)))
-                self._members = LockFile(root / SHARED_LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-                stack.callback(self._members.close)
-                agreed = self._enter(settings)
+                self._ownership = Ownership(root, self._directory.descriptor)
+                if spec is not None:
+                    self._agree(stack.enter_context(closing(self._created(SHARED_LOCK))), settings_of(spec))
+                self._number, self._status = self._take_number()
+                stack.callback(self._status.close)
             except OSError as error:
                 raise unwritable(str(root), error) from error
-            for name, own in settings.items():
-                if agreed.get(name) != own:
-                    raise SpecError(
-                        f"{root} is shared by processes in which {name} is {agreed.get(name)!r}, but here it "
-                        f"is {own!r}; use the same, or close the store in all of them first"
-                    )
             self.close = stack.pop_all().close
+        self._generation = 0
+        """That of this participant's own store, once it has recovered."""
 
-    def _enter(self, settings: dict[str, object]) -> dict[str, object]:
-        """Become a participant, and return the settings of the first one."""
-        file, deadline_s = self._members, time.monotonic() + SETTINGS_S
+    def _opened(self, path: str, flags: int = os.O_RDONLY) -> LockFile:
+        return LockFile(path, flags | os.O_NOFOLLOW, self._directory.descriptor)
+
+    def _created(self, path: str) -> LockFile:
+        self._ownership.touch(path)
+        return self._opened(path, os.O_RDWR)
+
+    def _take_number(self) -> tuple[int, LockFile]:
+        with suppress(FileExistsError):
+            self._ownership.create_directory(PARTICIPANTS)
+        number = 0
+        while not (file := self._created(f"{PARTICIPANTS}/{number}")).try_lock():
+            file.close()
+            number += 1
+        return number, file
+
+    def _agree(self, file: LockFile, settings: dict[str, object]) -> None:
+        agreed = self._enter(file, settings)
+        for name, own in settings.items():
+            if agreed.get(name) != own:
+                raise SpecError(
+                    f"{self._root} is shared by processes in which {name} is {agreed.get(name)!r}, but here "
+                    f"it is {own!r}; use the same, or close the store in all of them first"
+                )
+
+    def _enter(self, file: LockFile, settings: dict[str, object]) -> dict[str, object]:
+        """Join the programs, and return the settings of the first one."""
+        deadline_s = time.monotonic() + SETTINGS_S
         while time.monotonic() < deadline_s:
             if file.try_lock():
-                os.ftruncate(file.descriptor, 0)
-                os.pwrite(file.descriptor, json.dumps(settings).encode(), 0)
+                self._write_settings(file, json.dumps(settings).encode())
             if file.try_lock(is_shared=True):
                 with suppress(ValueError):  # Its writer may have died.
                     if isinstance(agreed := json.loads(file.read()), dict):
@@ -93,10 +120,21 @@ class SharingLocks:
             f"{self._root / SHARED_LOCK} is locked but has no settings; end the processes that use it"
         )
 
+    def _write_settings(self, file: LockFile, data: bytes) -> None:
+        try:
+            file.write(data)
+        except OSError:  # The disk may be full of what a holder would delete first.
+            with locked(self._root) as disk:
+                directory = DataDirectory(disk, Durability())
+                directory.remove_unreferenced(Recovery([disk], directory.marker.generation))
+            file.write(data)
+
     def check_directory(self) -> None:
         """Raise `DiskError` if the directory has been removed or replaced."""
         with suppress(OSError):
-            if os.path.samestat(os.stat(self._root / SHARED_LOCK), os.fstat(self._members.descriptor)):
+            if os.path.samestat(
+                os.stat(self._root / PARTICIPANTS / str(self._number)), os.fstat(self._status.descriptor)
+            ):
                 return
         raise replaced(self._root)
 
@@ -110,56 +148,109 @@ class SharingLocks:
         self._directory.unlock()
         return is_free
 
-    def is_served(self) -> bool:
-        """Return whether a holder accepts clients."""
-        return served_url(self._root) is not None
+    def report(self, phase: Phase, state: State) -> None:
+        """Publish this participant's status. If the disk is full, the holder does not wait for it."""
+        with suppress(OSError):
+            self._status.write(Status(phase.generation, phase.pause, state, time.monotonic()).encode())
 
-    def announce_exit(self, timeout_s: float) -> bool:
-        """As the holder, have the others detach; return whether all have done so in time."""
-        directory, deadline_s = self._directory.descriptor, time.monotonic() + timeout_s
-        with suppress(OSError), closing(LockFile(ACCESS, os.O_RDONLY, directory)) as folder:
-            os.unlink(URL, dir_fd=directory)
-            while not folder.try_lock():
-                if time.monotonic() > deadline_s:
-                    return False
-                time.sleep(POLL_S)
-        return True
+    def others(self) -> dict[int, Status]:
+        """Return the statuses of the other live participants, by their numbers."""
+        found = {}
+        with suppress(OSError):
+            for number in count():
+                with closing(self._opened(f"{PARTICIPANTS}/{number}")) as file:
+                    is_live = number != self._number and not file.try_lock(is_shared=True)
+                    if is_live and (status := Status.decode(file.read())) is not None:
+                        found[number] = status
+        return found
+
+    # As the holder.
+
+    def report_outcomes(self, recovery: Recovery) -> None:
+        """Let the clients of the last holder know what it has logged. If this fails, they report that."""
+        self._generation = recovery.generation + 1
+        with suppress(OSError), closing(self._opened(_outcomes_of(recovery.generation), os.O_RDWR)) as file:
+            if not file.try_lock():  # Some client has it open.
+                file.write(recovered_receipts(recovery.replicas))
+
+    def admit(self) -> None:
+        """Let the others attach, once the store is served."""
+        try:
+            self._ownership.touch(_outcomes_of(self._generation))
+            self._publish(Phase(self._generation))
+        except OSError as error:
+            raise unwritable(str(self._root), error) from error
+
+    def _publish(self, phase: Phase) -> None:
+        with closing(self._created(PHASE)) as file:
+            file.write(phase.encode())
+
+    def announce_exit(self) -> bool:
+        """Wait until the others can do without this holder; return False if one is interrupted."""
+        try:
+            return Exit(self._generation, self.others, self._publish).run()
+        except OSError:  # It serves nobody.
+            return True
 
     def resign(self) -> None:
         """Let another participant become the holder."""
         self._directory.unlock()
 
+    # As a client.
+
     def attach(self) -> Attachment | None:
-        """Attach to the holder, if it is serving."""
-        if not self.is_served():
+        """Attach to the holder, if it is serving and not about to exit."""
+        if served_url(self._root) is None:
             return None
         with suppress(FileNotFoundError), ExitStack() as stack:
-            # In this order, a URL that is still valid afterwards proves that the folder is its holder's.
-            url = stack.enter_context(closing(LockFile(self._root / URL, os.O_RDONLY)))
-            folder = stack.enter_context(closing(LockFile(self._root / ACCESS, os.O_RDONLY)))
-            attachment = Attachment(url, folder)
-            if folder.try_lock(is_shared=True) and attachment.is_served():
+            # In this order, a URL that is still valid afterwards proves that the files are its holder's.
+            url = stack.enter_context(closing(self._opened(URL)))
+            phases = stack.enter_context(closing(self._opened(PHASE)))
+            if (phase := Phase.decode(phases.read())) is None or phase.is_paused:
+                return None
+            outcomes = stack.enter_context(closing(self._opened(_outcomes_of(phase.generation))))
+            outcomes.try_lock(is_shared=True)
+            attachment = Attachment(url, phases, outcomes)
+            self.report(phase, State.WAITING)  # Either the holder sees this, or its pause is seen here.
+            if (phase := attachment.phase()) is not None and not phase.is_paused:
                 stack.pop_all()
                 return attachment
         return None
 
 
-class Attachment:
-    """A participant's claim on one holder."""
+def _outcomes_of(generation: int) -> str:
+    return f"{generation_path(generation)}/{OUTCOMES}"
 
-    def __init__(self, url: LockFile, folder: LockFile) -> None:
-        self._url, self._folder = url, folder
+
+class Attachment:
+    """A participant's open files of one holder, which stay readable after their deletion."""
+
+    def __init__(self, url: LockFile, phases: LockFile, outcomes: LockFile) -> None:
+        self._url, self._phases, self._outcomes = url, phases, outcomes
         self.url = url.read().decode(errors="replace")
 
-    def is_served(self) -> bool:
-        """Return whether the holder runs, and has not announced its exit."""
-        return os.fstat(self._url.descriptor).st_nlink > 0 and not self.has_ended()
+    def phase(self) -> Phase | None:
+        """Return the holder's phase, or None if it has stopped, has died or has lost its directory."""
+        if not os.fstat(self._url.descriptor).st_nlink or self._url.try_lock(is_shared=True):
+            return None
+        return Phase.decode(self._phases.read())
 
-    def has_ended(self) -> bool:
-        """Return whether the holder has stopped or died."""
-        return self._url.try_lock(is_shared=True)
+    def outcomes(self) -> Outcomes:
+        """Return what the holder has logged. This is known once a later holder serves."""
+        return Outcomes(self._outcomes.read())
 
     def close(self) -> None:
         """Detach."""
-        self._folder.close()
-        self._url.close()
+        for file in self._url, self._phases, self._outcomes:
+            file.close()
+
+
+@contextmanager
+def delaying_holders(root: Path) -> Iterator[bool]:
+    """Yield whether a directory has no holder. If so, participants wait for the block instead of failing."""
+    try:
+        directory = LockFile(root, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise DiskError(str(root), f"cannot be read: {error.strerror}; check its permissions") from error
+    with closing(directory):
+        yield directory.try_lock(is_shared=True)

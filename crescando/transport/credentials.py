@@ -158,8 +158,11 @@ class FileCredentials(Credentials):
         default = self.path.with_name(name)
         return configured if configured is not None else default if default.exists() else None
 
-    def _build(self) -> Tls:
+    def _check_access(self) -> None:
         check_private(self.path)
+
+    def _build(self) -> Tls:
+        self._check_access()
         server, client = self._context(ssl.PROTOCOL_TLS_SERVER), self._context(ssl.PROTOCOL_TLS_CLIENT)
         certificate = _trial_handshake(server, client, self.path)
         if certificate.malformed or not certificate.identities:
@@ -267,7 +270,7 @@ def _trial_handshake(server: ssl.SSLContext, client: ssl.SSLContext, path: Path)
     return certificate
 
 
-def check_private(path: Path) -> None:
+def check_private(path: Path, *, is_any_owner: bool = False) -> None:
     """Raise `CredentialsError` if a key file is missing or accessible to other users.
 
     The group may read a read-only file (0440), which is how container platforms mount secrets. Execute bits,
@@ -285,7 +288,7 @@ def check_private(path: Path) -> None:
             f"the private key is accessible to other users (mode {mode:04o}); run: chmod 600 {path} (or "
             "mount it with mode 0440)",
         )
-    if status.st_uid not in (os.geteuid(), 0):
+    if not is_any_owner and status.st_uid not in (os.geteuid(), 0):
         raise CredentialsError(
             str(path),
             f"the file belongs to another user (UID {status.st_uid}); it must be owned by the current user "

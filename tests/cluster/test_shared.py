@@ -18,13 +18,12 @@ import sqlalchemy
 
 import crescando
 from crescando import dbapi
-from crescando.cluster import shared
+from crescando.cluster import handover, shared
 from crescando.cluster.sharing_locks import SharingLocks
 from crescando.errors import (
     CrescandoError,
     DeadlineError,
     DiskError,
-    OperationError,
     SnapshotExpiredError,
     SpecError,
 )
@@ -179,13 +178,8 @@ def test_another_process_takes_over(path, ending):
     acknowledged = []
 
     def insert(n):
-        try:
-            store.sql("INSERT INTO counters VALUES (?, 1)", [n + 10])
-        except OperationError as error:
-            if ending == "exit" or error.applied == "no":
-                raise
-        else:
-            acknowledged.append((n + 10,))
+        store.sql("INSERT INTO counters VALUES (?, 1)", [n + 10])
+        acknowledged.append((n + 10,))
 
     with holder_process(path) as holder, crescando.open(path, shared=True) as store:
         reader = store.session("reader")
@@ -238,7 +232,7 @@ def test_open_transactions_continue_or_report_their_lost_snapshot(path):
 
 
 def test_an_abandoned_load_delays_the_exit_for_a_limited_time(path, monkeypatch):
-    monkeypatch.setattr(shared, "EXIT_S", shared.DRAIN_S + 0.3)
+    monkeypatch.setattr(handover, "EXIT_S", handover.LAST_PAUSE_S + 0.3)
     with crescando.open(path, shared=True) as holder, crescando.open(path, shared=True) as store:
         store.begin_load("counters", job="abandoned")
         holder.close()

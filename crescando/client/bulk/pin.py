@@ -243,6 +243,12 @@ def pin_all(dispatcher: Dispatcher) -> Pinned:
 
 def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
     """Pin tables by id; without ids, all of them."""
+    while True:
+        with suppress(SnapshotExpiredError):  # Nothing has been read yet, so a later state will do.
+            return _try_to_pin(dispatcher, ids, lease_s, deadline)
+
+
+def _try_to_pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
     ordered = dispatcher.backend.pin(ids, lease_s)
     try:
         pin_id = deadline.wait(ordered)
@@ -325,6 +331,8 @@ def _gather_holdings(
             )
         if in_flight:
             is_done_within(next(iter(in_flight.values())), RETRY_S)
+        elif backend.process != pin_id.client:
+            raise SnapshotExpiredError("the store has restarted, or has expelled this session")
         else:
             time.sleep(RETRY_S)
             missing = [process for process in deadline.wait(backend.holders()) if process not in holdings]

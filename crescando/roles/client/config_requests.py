@@ -24,6 +24,10 @@ class PendingConfigs:
         """Track a submitted message."""
         self._tokens[number] = token
 
+    def lowest(self, other: int) -> int:
+        """Return the least of the messages' numbers and of another."""
+        return min(next(iter(self._tokens), other), other)
+
     def on_reply(self, state: ConfigState) -> list[Completion]:
         """Complete the queries with the leader's reply. A reply without a Config answers another request."""
         return [] if not state.config else [Completion(token, outcome=state) for token in self.take_queries()]

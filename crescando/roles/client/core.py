@@ -448,6 +448,8 @@ class Client:
             self._inquire(now_s)
         # Let the replicas discard outcomes that have arrived and reads that were cancelled.
         lowest = operations.lowest(multicast.next_number) if operations.n else multicast.next_number
+        if self._has_side_work:
+            lowest = self._configs.lowest(lowest)
         for message in acks.take_messages(lowest, now_s, is_idle=not operations.n):
             out.send.extend((peer, message) for peer in self.reachable)
         protocol = multicast.flush(now_s)

@@ -6,17 +6,25 @@ has joined therefore never follows a leader without a record of it, and cannot r
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from crescando.errors import CountUnknownError, NoQuorumError, RefusedError
+from crescando.engine.write_results import Written
+from crescando.errors import ConflictError, CountUnknownError, NoQuorumError, OperationError, RefusedError
+from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadInterruptedError, Request
 from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.in_flight import InFlight
+from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.ecast.messages import RouterWelcome
 from crescando.types import ProcessId
 
 Unsent = tuple[int, Request | None]
 """The token of work that has had no effect, and its request if it is a data operation."""
+
+FindLogged = Callable[[ProcessId, int, int], Sequence[Written | int] | None]
+"""See `durability.receipts.Outcomes.of`."""
 
 
 class FencedClient(Client):
@@ -34,12 +42,15 @@ class FencedClient(Client):
         super().__init__(me, **arguments)
         self.is_joined = False
         self.is_disowned = False
+        self.joined_position = -1
         self._unsent: list[Unsent] = []
+        self._in_doubt: dict[int, InFlight | int] = {}
+        """By number, the operations and the tokens of configuration messages that await `resolve`."""
 
     @property
     def is_idle(self) -> bool:
         """Whether no operation or configuration message awaits its outcome."""
-        return not (self.n_in_flight or self._configs)
+        return not (self.n_in_flight or self._configs or self._in_doubt)
 
     @property
     def has_direct_reads(self) -> bool:
@@ -70,13 +81,74 @@ class FencedClient(Client):
                 return
         super().on_message(peer, message, now_s)
 
-    def withdraw_reads(self) -> None:
-        """Before `close`, count the unanswered reads as unsent, unless a later write could change them."""
+    def interrupt(self, reason: str, is_concurrent: Callable[[int], bool]) -> None:
+        """Close, but leave the unanswered messages to `resolve`.
+
+        A read can be repeated after later writes if its token `is_concurrent`.
+        """
+        self._in_doubt |= dict(self._configs.take_above(0))
         for operation in list(self._operations.values()):
             token, number, request = operation.token, operation.number, operation.request
-            if operation.is_read and not self.writes.may_change(token, number, request):
+            del self._operations[number]
+            if operation.is_read and (
+                is_concurrent(token) or not self.writes.may_change(token, number, request)
+            ):
                 self._unsent.append((token, request))
-                del self._operations[number]
+            else:
+                self._in_doubt[number] = operation
+        self.close(reason)
+
+    def resolve(self, find_logged: FindLogged) -> None:
+        """Complete the interrupted messages that the log has, and count the others as unsent."""
+        in_doubt, self._in_doubt = self._in_doubt, {}
+        if not in_doubt:
+            return
+        if (receipts := find_logged(self.me, self.joined_position, min(in_doubt))) is None:
+            self._events += map(self._unknown, in_doubt.values())
+            return
+        logged, last_write = {each for each in receipts if isinstance(each, int)}, 0
+        for written in (each for each in receipts if isinstance(each, Written)):
+            for report in written.reports():
+                logged.add(report.number)
+                last_write = max(last_write, report.number)
+                if isinstance(operation := in_doubt.get(report.number), InFlight):
+                    operation.add_counts(report, written.arcs)
+        for number, message in sorted(in_doubt.items()):
+            if isinstance(message, InFlight):
+                self._resolve(message, is_logged=number in logged, is_overtaken=number < last_write)
+            elif number in logged:
+                self._events.append(Completion(message, is_stable=True))
+            else:
+                self._unsent.append((message, None))
+
+    def _resolve(self, operation: InFlight, *, is_logged: bool, is_overtaken: bool) -> None:
+        token, request, reason = operation.token, operation.request, self._closed
+        error: Exception
+        if request.load is not None and not (is_logged and request.is_config):
+            error = RefusedError(f"{reason}; repeat this step of the load")
+        elif is_logged and not operation.missing:
+            self._events += StableBatch((token,)), ExecutedBatch((token,), (operation.outcome(),))
+            return
+        elif is_logged:
+            error = CountUnknownError(reason)
+        elif not is_overtaken:
+            self._unsent.append((token, request))
+            return
+        elif operation.is_read:
+            error = ReadInterruptedError(f"{reason}; retry the read")
+        elif request.entry and request.steps:  # Storage has aborted this commit.
+            error = ConflictError(CONFLICT_MESSAGE)
+        else:
+            error = RefusedError(f"{reason}, and this write had no effect; repeat it")
+        self._events.append(Completion(token, error=error))
+
+    def _unknown(self, message: InFlight | int) -> Completion:
+        error = OperationError(f"{self._closed}; it is unknown whether the operation took effect")
+        if isinstance(message, int):
+            return Completion(message, error=error)
+        if message.is_read:
+            error = ReadInterruptedError(f"{self._closed}; retry the read")
+        return Completion(message.token, error=error)
 
     def close(self, reason: str) -> None:
         """Complete everything with what is known now."""

@@ -1,0 +1,138 @@
+"""How the holder of a shared directory and the other participants agree on the moment of its exit.
+
+Each participant publishes its `Status` in a file of its own, and the holder publishes a `Phase`. The holder
+first serves those that were waiting for it. It then calls a short pause, and exits once all are quiet. If one
+is not, the others continue until that one has finished or fallen silent, and the holder tries again.
+
+No write depends on this agreement, since the successor reports what was logged (`durability.receipts`). It
+spares the work that a restart would end: loads, DDL, snapshots and advisory locks.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Container
+from enum import IntEnum
+from itertools import count
+from typing import NamedTuple
+
+from crescando._clock import time
+
+POLL_S = 0.005
+
+EXIT_S, LAST_PAUSE_S = 25.0, 5.0
+"""How long an exiting holder waits for the others, and the last part of that, in which all stay paused. Web
+servers typically allow a worker 30 s to exit."""
+
+PAUSE_S = 0.5
+"""The length of the other pauses."""
+
+SILENT_S = 4.0
+"""A participant that has not renewed its status for this long counts as suspended."""
+
+_STATUS, _PHASE = struct.Struct("<qqBd"), struct.Struct("<qqB")
+
+
+class State(IntEnum):
+    WAITING = 1
+    """It has no holder, or the holder has not served it yet."""
+    BUSY = 2
+    QUIET = 3
+    """It has reached a point in the pause at which the holder could exit."""
+
+
+class Status(NamedTuple):
+    """A participant's state in a `Phase`, and the time on the host's monotonic clock."""
+
+    generation: int
+    pause: int
+    state: int
+    renewed_s: float
+
+    def encode(self) -> bytes:
+        return _STATUS.pack(*self)
+
+    @staticmethod
+    def decode(data: bytes) -> Status | None:
+        return Status(*_STATUS.unpack(data)) if len(data) == _STATUS.size else None
+
+
+class Stage(IntEnum):
+    SERVING = 0
+    PAUSING = 1
+    DELAYED = 2
+    """The sessions that have become quiet in the pause may continue."""
+    ENDING = 3
+    """The last pause, which no longer spares the work that has lasted through all others."""
+
+
+class Phase(NamedTuple):
+    """The generation of the directory, which identifies the holder; the number of its pause; its `Stage`."""
+
+    generation: int
+    pause: int = 0
+    stage: int = Stage.SERVING
+
+    @property
+    def is_paused(self) -> bool:
+        return self.stage in (Stage.PAUSING, Stage.ENDING)
+
+    def encode(self) -> bytes:
+        return _PHASE.pack(*self)
+
+    @staticmethod
+    def decode(data: bytes) -> Phase | None:
+        return Phase(*_PHASE.unpack(data)) if len(data) == _PHASE.size else None
+
+
+class Exit:
+    """The holder's side. `statuses` returns those of the other live participants, by their numbers."""
+
+    def __init__(
+        self, generation: int, statuses: Callable[[], dict[int, Status]], publish: Callable[[Phase], None]
+    ) -> None:
+        self._phase, self._statuses, self._publish = Phase(generation), statuses, publish
+        self._began_s = time.monotonic()
+
+    def run(self) -> bool:
+        """Wait until the holder may stop; return False if that interrupts a responsive participant."""
+        last_pause_s = self._began_s + EXIT_S - LAST_PAUSE_S
+        earlier = self._statuses().keys()
+        self._wait(lambda: self._has_waiters(earlier), min(self._began_s + SILENT_S, last_pause_s))
+        self._began_s = time.monotonic()
+        pauses = count(1)
+        while time.monotonic() < last_pause_s:
+            self._enter(next(pauses), Stage.PAUSING)
+            if self._wait(self._is_in_use, time.monotonic() + PAUSE_S):
+                return True
+            self._enter(self._phase.pause, Stage.DELAYED)
+            self._wait(self._is_in_use, last_pause_s)
+        self._enter(next(pauses), Stage.ENDING)
+        return self._wait(self._is_in_use, time.monotonic() + LAST_PAUSE_S)
+
+    def _enter(self, pause: int, stage: Stage) -> None:
+        self._phase = Phase(self._phase.generation, pause, stage)
+        self._publish(self._phase)
+
+    def _has_waiters(self, numbers: Container[int]) -> bool:
+        since_s = time.monotonic() - SILENT_S
+        statuses = (each for number, each in self._statuses().items() if number in numbers)
+        return any(each.state == State.WAITING and each.renewed_s > since_s for each in statuses)
+
+    def _is_in_use(self) -> bool:
+        """Return whether an attached participant is neither quiet nor silent. An idle one renews nothing."""
+        phase, since_s = self._phase, time.monotonic() - SILENT_S
+        for each in self._statuses().values():
+            is_quiet = each.state == State.QUIET and each.pause == phase.pause
+            is_silent = max(each.renewed_s, self._began_s) < since_s
+            if each.generation == phase.generation and not (is_quiet or is_silent):
+                return True
+        return False
+
+    @staticmethod
+    def _wait(is_prevented: Callable[[], bool], deadline_s: float) -> bool:
+        while is_prevented():
+            if time.monotonic() > deadline_s:
+                return False
+            time.sleep(POLL_S)
+        return True
