@@ -17,7 +17,7 @@ from typing import Any
 import crescando
 from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file
 from crescando.cli.output import printable
-from crescando.cli.target import open_directory
+from crescando.cli.target import is_missing
 from crescando.errors import SpecError
 
 
@@ -73,16 +73,23 @@ def _print_rows(rows: dict[str, int]) -> None:
 
 
 def _run(args: argparse.Namespace) -> int:
+    from crescando.cluster.commands import open_directory
+
     is_backup = args.command == "backup"
     if args.db is not None and args.file:
         raise SpecError("--db and --file name two stores; pass only one")
     if is_backup and args.db is not None and not Path(args.db).is_dir():
         raise SpecError(f"--db {args.db} is not a directory; specify the data directory of a store")
+    if is_backup and args.db is not None and is_missing(args.db):
+        raise SpecError(f"there is no store at {args.db!r}; check --db")
     if not is_backup:
         from crescando.backups.backup import open_backup
 
         open_backup(args.directory)  # Validate before --db creates a store.
-    with connected(*find_file(args.file)) if args.db is None else open_directory(args.db) as store:
+    opened = (
+        connected(*find_file(args.file)) if args.db is None else open_directory(args.db, only_reads=is_backup)
+    )
+    with opened as store:
         done = (crescando.backup if is_backup else crescando.restore)(store, args.directory)
     if args.json:
         print(json.dumps(asdict(done)))

@@ -126,7 +126,7 @@ def _load(args: argparse.Namespace) -> int:
 def _export(args: argparse.Namespace) -> int:
     from crescando.files.export import find_source
 
-    with _interruptible(), open_target(args, create=False) as store:
+    with _interruptible(), open_target(args, create=False, only_reads=True) as store:
         with _progress("exporting", is_wanted=args.file != "-") as bar:
             source = find_source(store, args.table) if bar else None
             total = store.table(source.name).count() if source and source.kind == "table" else 0

@@ -55,6 +55,13 @@ def keyword(statement: str) -> str:
     return found[1].upper() if found else ""
 
 
+def is_query(command: str) -> bool:
+    """Return whether a command looks like one that changes neither the store nor the session."""
+    if command.startswith("."):
+        return script_name(command) is None
+    return keyword(command) in ("SELECT", "WITH", "VALUES", "TABLE", "EXPLAIN", "SHOW")
+
+
 def creates_table(command: str, seen: set[str]) -> bool:
     """Return whether a command, or a script that it reads, has a CREATE statement."""
     if (path := script_name(command)) is None:

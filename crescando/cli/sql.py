@@ -11,9 +11,12 @@ import io
 import os
 import re
 import sys
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
 
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
-from crescando.errors import CrescandoError, SpecError
+from crescando.errors import CrescandoError, ReadOnlyError, SpecError
 from crescando.query.dialects import DIALECTS
 
 TERMINAL_ROWS = 50
@@ -123,7 +126,7 @@ def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
 
 def _sql(args: argparse.Namespace) -> int:
     from crescando.cli.interpreter import Interpreter, report
-    from crescando.cli.scripts import creates_table
+    from crescando.cli.scripts import creates_table, is_query
 
     if not (args.statements or args.file) and sys.stdin.isatty():
         raise SpecError(
@@ -133,12 +136,23 @@ def _sql(args: argparse.Namespace) -> int:
     commands = _commands(args)
     _prepare_output(args)
     creates = any(creates_table(command, set()) for _, command, _ in commands)
-    with open_target(args, create=creates, atomic_statements=args.atomic_statements) as store:
+    only_reads = "://" not in args.db and all(is_query(command) for _, command, _ in commands)
+    opened = partial(open_target, args, create=creates, atomic_statements=args.atomic_statements)
+    with ExitStack() as stack:
+        store = stack.enter_context(opened(only_reads=only_reads))
         interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, dialect=args.dialect)
         n_failed = 0
         for location, command, is_dumped in commands:
             try:
-                interpreter.execute(command, is_dumped=is_dumped)
+                try:
+                    interpreter.execute(command, is_dumped=is_dumped)
+                except CrescandoError as error:
+                    if not only_reads or error.sqlstate != ReadOnlyError.sqlstate:
+                        raise
+                    stack.close()  # The query has an effect, such as that of nextval().
+                    only_reads = False
+                    interpreter = replace(interpreter, session=stack.enter_context(opened()))
+                    interpreter.execute(command, is_dumped=is_dumped)
             except CrescandoError as error:
                 report(f"crescando: {location}{error}")
                 n_failed += 1

@@ -53,18 +53,9 @@ def is_missing(target: str) -> bool:
     return target != MEMORY and "://" not in target and not (Path(target).expanduser() / MARKER).exists()
 
 
-def open_directory(target: str, **options: Any) -> crescando.Store[Any]:
-    """Connect to the store that serves a directory, or else open the directory."""
-    from crescando.cluster.served import served_url
-
-    if target and served_url(target):
-        return crescando.connect(target, **options)
-    return crescando.open(target, **options)
-
-
 @contextmanager
 def open_target(
-    args: argparse.Namespace, *, create: bool, atomic_statements: bool = False
+    args: argparse.Namespace, *, create: bool, only_reads: bool = False, atomic_statements: bool = False
 ) -> Iterator[crescando.Store[Any]]:
     """Open the store named by ``--db``. A store created here is removed if it ends without tables.
 
@@ -73,6 +64,8 @@ def open_target(
     SpecError
         If the store does not exist and `create` is false.
     """
+    from crescando.cluster.commands import open_directory
+
     target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S)
     options: dict[str, Any] = {"timeout_s": timeout_s, "atomic_statements": atomic_statements}
     opened: Any
@@ -81,7 +74,7 @@ def open_target(
             target, tls=args.tls, client=args.client, transport=args.transport, **options
         )
     elif not is_missing(target):
-        opened = open_directory(target, **options)
+        opened = open_directory(target, only_reads=only_reads, **options)
     elif create:
         opened = _new_store(target, options)
     else:
@@ -96,11 +89,12 @@ def open_target(
 @contextmanager
 def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store[Any]]:
     """Create a store, and delete it again if it ends without tables and no other process has opened it."""
+    from crescando.cluster.commands import open_directory
     from crescando.durability.directory import MARKER
 
     root = Path(target).expanduser().resolve()
     created = [path for path in (root, *root.parents) if not path.exists()]
-    with crescando.open(target, **options) as store:
+    with open_directory(target, **options) as store:
         marker = (root / MARKER).read_bytes()
         try:
             yield store
@@ -114,14 +108,16 @@ def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store
 
 
 def _delete_store(root: Path, marker: bytes) -> None:
-    """Delete the files of a closed store if it still has this marker, which every open rewrites."""
+    """Delete the files of a closed store if nobody else has used it. Every open rewrites the marker."""
     from crescando.durability.directory import MARKER, locked
-    from crescando.durability.lock import LOCK
+    from crescando.durability.lock import LOCK, PARTICIPANTS, SHARED_LOCK
+    from crescando.durability.recovery import Recovery
 
     if is_missing(str(root)):
         return
     with locked(root) as disk:
-        if disk.read(MARKER) == marker:
+        is_unshared = SHARED_LOCK not in disk.names("") and len(disk.names(PARTICIPANTS)) <= 1
+        if is_unshared and disk.read(MARKER) == marker and not Recovery([disk], 1).state.tables:
             generations = fnmatch.filter(disk.names(""), "generation-" + "[0-9]" * 6)
-            for name in (*generations, MARKER, LOCK):
+            for name in (*generations, PARTICIPANTS, MARKER, LOCK):
                 disk.remove(name)
