@@ -692,7 +692,7 @@ class TransactionDispatcher(Dispatcher):
     ) -> Steps[list[WriteOutcome]]:
         """Like `write_steps`, for inserts that take the large path."""
         self.has_written = True
-        steps = self._runner.write_by_size(None, parts, sources, True)
+        steps = self._runner.write_large(parts, sources)
         return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
 
     def truncate(self, tables: Sequence[TableSchema]) -> StatementFlight:

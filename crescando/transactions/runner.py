@@ -246,6 +246,12 @@ class StatementRunner:
                 return (yield from self._small(overlay, parts, sources, write_paths.LARGE_ROWS))
             except LargeWriteError:
                 pass
+        return (yield from self.write_large(parts, sources))
+
+    def write_large(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
+        """Write on the large path or, if that is busy or cannot take the statement, on the small one."""
+        if depends_on_rows(parts[0][0]):
+            return (yield from self.run(None, parts, sources, True))
         for may_give_up in (write_paths.count_rows(parts) <= write_paths.BUSY_ROWS, False):
             try:
                 return (yield from self._large(parts, sources, may_give_up=may_give_up))

@@ -47,11 +47,14 @@ def is_large(n_rows: int) -> bool:
 
 def is_large_insert(parts: Sequence[Sequence[Request]]) -> bool:
     """Return whether a statement only inserts or upserts many rows of one shape."""
-    first = parts[0][0]
-    if not first.shape.columns or count_rows(parts) <= INSERTED_ROWS:
-        return False
-    is_uniform = all(each.shape == first.shape for writes in parts for each in writes)
-    return is_uniform and not first.shape.returning
+    return bool(parts[0][0].shape.columns) and count_rows(parts) > INSERTED_ROWS and is_loadable(parts)
+
+
+def is_loadable(parts: Sequence[Sequence[Request]]) -> bool:
+    """Return whether a load can replace a statement, whatever its size."""
+    shape = parts[0][0].shape
+    is_uniform = all(each.shape == shape for writes in parts for each in writes)
+    return bool(shape.columns) and is_uniform and not shape.returning
 
 
 def fits_request(dispatcher: Dispatcher, n_rows: int, n_bytes: int) -> bool:

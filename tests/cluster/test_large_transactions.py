@@ -450,7 +450,10 @@ def test_an_insert_with_constraints_can_exceed_a_message(store, locks):
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_subquery_that_no_predicate_can_hold_is_merged(store, in_transaction):
     store.sql("CREATE TABLE f AS SELECT CAST(id AS DOUBLE) AS x, CAST(-id AS DOUBLE) AS y FROM t")
+    store.sql("ALTER TABLE f ADD CHECK (y <= 0)")
     with store.begin() if in_transaction else nullcontext(store) as writer:
+        with pytest.raises(ConstraintError):
+            writer.sql("UPDATE f SET y = 1 WHERE (x, y) IN (SELECT x, y FROM f WHERE x < 9000)")
         assert (
             writer.sql("DELETE FROM f WHERE (x, y) IN (SELECT x, y FROM f WHERE x < 9000)").affected == 9000
         )
@@ -498,3 +501,25 @@ def test_a_loaded_write_batch_counts_each_insert(store):
         parts = range(5000), range(5000, 12_000)
         handles = [batch.table("c").insert([(f"{n:04000}",) for n in each]) for each in parts]
     assert [each.result().affected for each in handles] == [5000, 7000]
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE t SET s = w.s FROM w WHERE w.id = t.id AND w.s <> ''",
+        "UPDATE t SET s = (SELECT s FROM w WHERE w.id = t.id) WHERE id < 8000",
+        "MERGE INTO t USING w ON w.id = t.id WHEN MATCHED THEN UPDATE SET s = w.s",
+    ],
+)
+def test_few_wide_rows_can_exceed_a_message(statement, in_transaction):
+    rows = [(key, f"{key:010000}") for key in range(8000)]
+    with crescando.open() as store:
+        store.sql("CREATE TABLE w (id INT PRIMARY KEY CHECK (id >= 0), s TEXT UNIQUE)")
+        assert store.table("w").insert(rows).result().affected == len(rows)
+        store.sql("CREATE TABLE t (id INT PRIMARY KEY, s TEXT)")
+        store.sql("INSERT INTO t (id) SELECT id FROM w")
+        with store.begin() if in_transaction else nullcontext(store) as writer:
+            assert writer.sql(statement).affected == len(rows)
+        assert sorted(store.table("t").select().rows()) == rows

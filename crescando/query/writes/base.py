@@ -18,6 +18,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.engine.guard import unguarded
 from crescando.errors import (
+    StatementError,
     TableChangedError,
     TransactionTooLargeError,
 )
@@ -55,6 +56,7 @@ from crescando.sql.bound import parsed_from
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.infallible import is_total
+from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import is_starved, retrying
 from crescando.transactions.versions import has_same_definition
 
@@ -252,13 +254,21 @@ class WritePlan(RequestPlan):
         self, run: StatementRun, execute: Callable[[Self, int], WriteResult], n_rows_max: int
     ) -> WriteResult:
         """Call `execute` with the current plan and a limit, in the caller's transaction or in its own."""
+
+        def limited(plan: Self) -> WriteResult:
+            try:
+                return execute(plan, n_rows_max)
+            except StatementError as error:
+                # Few rows can still exceed a request, and the large path may yet take them.
+                if error.sqlstate == TransactionTooLargeError.sqlstate and n_rows_max < CHANGED_MAX:
+                    raise TransactionTooLargeError(str(error)) from None
+                raise
+
         if run.dispatcher.home is run.dispatcher:
-            return self._in_own_transaction(
-                run, lambda plan: execute(plan, n_rows_max), may_give_up=not write_paths.is_large(n_rows_max)
-            )
+            return self._in_own_transaction(run, limited, may_give_up=not write_paths.is_large(n_rows_max))
         catalog = run.dispatcher.catalog()
         is_current = catalog.get(self.schema.name) == self.schema
-        return execute(self if is_current else self.rebound(run, catalog), n_rows_max)
+        return limited(self if is_current else self.rebound(run, catalog))
 
     def _in_own_transaction(
         self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_give_up: bool

@@ -70,10 +70,9 @@ class UpdateOrDelete(WritePlan):
                 if error.sqlstate != _TOO_COMPLEX:
                     raise
                 # The rows of a subquery may have become too large a predicate, which a merge does not need.
-                with confirmed_errors():
-                    if (result := self.merged(run, params, has_alternative=False)) is None:
-                        raise
-                return result
+                with confirmed_errors(), suppress(UnmergeableError):
+                    return self._merge(run, params, has_alternative=False)
+                raise
         with confirmed_errors():
             if (result := self.merged(run, params, has_alternative=True)) is not None:
                 return result
@@ -82,12 +81,6 @@ class UpdateOrDelete(WritePlan):
 
     def merged(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult | None:
         """Run the write as a merge, or return None if it needs a request, which must then be `rebound`."""
-        from crescando.query.writes.joined import JoinedWrite
-
-        context, write = self.rebound_write(run, run.dispatcher.catalog())
-        if not Subqueries(context, write).only_read:  # They would run a second time.
-            return None
-        joined = JoinedWrite(context, write)
         # A request needs no room for staged rows, evaluates subqueries lazily, and can reject single rows.
         with suppress(
             UnmergeableError,
@@ -97,8 +90,16 @@ class UpdateOrDelete(WritePlan):
             RowsRejectedError,
             TypeMismatchError,
         ):
-            return run_merged(joined, run, params, has_alternative, is_joined=False)
+            return self._merge(run, params, has_alternative=has_alternative)
         return None
+
+    def _merge(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult:
+        from crescando.query.writes.joined import JoinedWrite
+
+        context, write = self.rebound_write(run, run.dispatcher.catalog())
+        if not Subqueries(context, write).only_read:  # They would run a second time.
+            raise UnmergeableError
+        return run_merged(JoinedWrite(context, write), run, params, has_alternative, is_joined=False)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

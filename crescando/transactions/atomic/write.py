@@ -241,13 +241,13 @@ class AtomicWrite:
         if self.is_plain and not is_fenced:
             self._direct: Request | None = completed(request, writes)
             return
-        can_load = self._may_fork and not self._is_partial and write_paths.is_large_insert([self._writes])
+        may_load = self._may_fork and not self._is_partial
         try:
-            if can_load:
+            if may_load and write_paths.is_large_insert([self._writes]):
                 checked_size(request, dispatcher.backend.request_bytes_max)
             self._plan_commit()
         except StatementError as error:
-            if not can_load or error.sqlstate != _TOO_LARGE:
+            if error.sqlstate != _TOO_LARGE or not (may_load and write_paths.is_loadable([self._writes])):
                 raise
             self._is_load = True
         self._pass_fences()
