@@ -14,6 +14,7 @@ import pytest
 from crescando.client.bulk import staged_rows, stored_rows, validation
 from crescando.engine import preparing
 from crescando.engine.scan.branches import branch, matching, staged, staged_keys
+from crescando.roles.storage import core
 from crescando.transactions import write_paths
 
 
@@ -42,6 +43,7 @@ def all_large(*, drops=False):
     with ExitStack() as stack:
         stack.enter_context(large_loads())
         stack.enter_context(patch.object(preparing, "LARGE_ROWS", 0))
+        stack.enter_context(patch.object(core, "UNSURVEYED", ()))  # Even a new table is long.
         stack.enter_context(patch.object(write_paths, "LARGE_ROWS", -1))
         stack.enter_context(patch.multiple(staged_keys, STEP_ROWS=50, STRING_STEP_ROWS=20))
         stack.enter_context(patch.object(staged, "IN_PLACE_VALUES", 8))

@@ -122,9 +122,9 @@ class PausingBackend(ReconnectingBackend):
             core.interrupt("the process that held the shared directory has ended", self._is_concurrent)
             self._after_turn(core)
 
-    def wake(self, find_logged: FindLogged) -> None:
-        """Continue with a new holder, given what the last one has logged."""
-        self._resolve(find_logged)
+    def wake(self, find_logged: FindLogged, refusal: OperationError | None) -> None:
+        """Continue with a new holder; see `FencedClient.resolve`."""
+        self._resolve(find_logged, refusal)
         self._begin(self._held_lease_s)
         self._start_deferred(lambda _: True)
         if self._pump.is_running:
@@ -133,10 +133,10 @@ class PausingBackend(ReconnectingBackend):
     def _is_concurrent(self, token: int) -> bool:
         return (pending := self._operations.get(token)) is not None and pending.is_concurrent
 
-    def _resolve(self, find_logged: FindLogged) -> None:
+    def _resolve(self, find_logged: FindLogged, refusal: OperationError | None = None) -> None:
         self._in_doubt_until_s = inf
         for core in (self.core, *self._draining) if self._pump.is_running else ():
-            core.resolve(find_logged)
+            core.resolve(find_logged, refusal)
             self._after_turn(core)
 
     def _tick(self) -> None:

@@ -121,7 +121,6 @@ class Cluster(Administration):
                 # The random value identifies the store if the directory is new.
                 stored = open_local_store(disk, spec, make_engine, os.urandom(16).hex(), report_outcomes)
                 self.path = disk.root
-                disk.keep_reserve()
             self._assembly = Assembly(spec) if stored is None else stored.assembly
             self._loop = LoopThread("crescando")
             undo.callback(self._loop.stop, timeout_s)

@@ -82,7 +82,12 @@ class Phase(NamedTuple):
 
     @staticmethod
     def decode(data: bytes) -> Phase | None:
-        return Phase(*_PHASE.unpack(data)) if len(data) == _PHASE.size else None
+        return Phase(*_PHASE.unpack_from(data)) if len(data) >= _PHASE.size else None
+
+    @staticmethod
+    def decode_failure(data: bytes) -> str:
+        """Return the message that follows the phase of a holder whose store has failed."""
+        return data[_PHASE.size :].decode(errors="replace")
 
 
 class Exit:

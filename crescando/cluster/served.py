@@ -47,7 +47,8 @@ def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[st
                 write_private(folder / _NETWORK, _network().encode())
             # Locked before clients can find it, so that a stopped client cannot hold up the start.
             write_private(draft := folder / "url.new", url.encode())
-            stack.enter_context(closing(LockFile(draft, os.O_RDWR))).try_lock()
+            (file := stack.enter_context(closing(LockFile(draft, os.O_RDWR | os.O_NOFOLLOW)))).try_lock()
+            lock.ownership.show_to_writers(file.descriptor)  # They must be able to test the lock.
             lock.ownership.assign_files(folder)
             draft.replace(folder / _URL)
         except OSError as error:

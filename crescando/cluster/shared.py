@@ -26,7 +26,15 @@ from crescando.cluster.remote import RemoteCluster, parse_url
 from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
 from crescando.durability.receipts import Outcomes
-from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SpecError, TransportError
+from crescando.errors import (
+    CredentialsError,
+    CrescandoError,
+    DeadlineError,
+    DiskError,
+    SpecError,
+    TransportError,
+)
+from crescando.registry import select
 from crescando.roles.client.fenced import FencedClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import require_native_threads
@@ -85,6 +93,7 @@ class Participant:
         """The embedded cluster, while this process is the holder."""
         self._start, self._joined_s = start, time.monotonic()
         self._is_command = is_command
+        self._transport = select("transport", spec.transport).name
         self._locks = SharingLocks(root, None if is_command else spec)
         self._attachment: Attachment | None = None
         """That of the current holder or, until there is a successor, of the last."""
@@ -159,12 +168,12 @@ class Participant:
                 self._resign(RETRY_S)
                 raise
             logger.info("this process holds %s", self.root)
-        return self._locks.attach()
+        return self._locks.attach(self._transport)
 
     def _serve(self, held: Held) -> None:
         try:
             held.serve("127.0.0.1:0", None)
-            self._locks.admit()
+            self._locks.admit(self._transport)
         except CrescandoError as error:
             if not self._is_command or self._thread is not None:
                 raise
@@ -214,6 +223,7 @@ class Participant:
         assert self._attachment is not None
         phase = self._attachment.phase()
         if self.held is not None and (phase is None or self.held._sessions.failure()):
+            self._locks.announce_failure(self.held._sessions.failure())
             cluster._disconnect()
             self._resign(RETRY_S)  # Its disk has failed, or its URL was removed.
         elif phase is None:
@@ -240,7 +250,7 @@ class Participant:
             with closing(last):
                 self._attachment, self._is_orphaned = attachment, False
                 self._resumed_s, self._served_s = time.monotonic(), math.inf
-                cluster._resume(attachment.url, last.outcomes())
+                cluster._resume(attachment.url, last.outcomes(), last.failure())
 
 
 class SharedCluster(RemoteCluster):
@@ -310,7 +320,12 @@ class SharedCluster(RemoteCluster):
 
         self._loop.call_threadsafe(disconnect)
 
-    def _resume(self, url: str, outcomes: Outcomes) -> None:
+    def _resume(self, url: str, outcomes: Outcomes, failure: str) -> None:
+        refusal = None
+        if failure:
+            refusal = DiskError(str(self._participant.root), f"the write had no effect, because {failure}")
+            refusal.applied = "no"
+
         def resume() -> None:
             self._locator.forget()  # A forked child of the last holder may keep its sockets open.
             # Sessions must join no other holder than the one whose outcomes this process can read.
@@ -319,7 +334,7 @@ class SharedCluster(RemoteCluster):
                 self._credentials.refresh()
             self._paused.clear()
             for backend in self._pausing_backends():
-                backend.wake(outcomes.of)
+                backend.wake(outcomes.of, refusal)
 
         self._disconnect()  # A session that was opened meanwhile may have joined the last holder.
         self._loop.call_threadsafe(resume)

@@ -23,8 +23,9 @@ from crescando._clock import time
 from crescando.cluster.handover import POLL_S, Exit, Phase, State, Status
 from crescando.cluster.served import ACCESS, URL, served_url
 from crescando.composition.components import Components
-from crescando.durability.directory import DataDirectory, checked_root, locked
+from crescando.durability.directory import DataDirectory, check_kind, checked_root, locked, read_marker
 from crescando.durability.disk import unwritable
+from crescando.durability.local_disk import LocalSource
 from crescando.durability.lock import PARTICIPANTS, SHARED_LOCK, LockFile, make_directory, replaced
 from crescando.durability.ownership import Ownership
 from crescando.durability.receipts import OUTCOMES, Outcomes, recovered_receipts
@@ -32,7 +33,7 @@ from crescando.durability.recovery import Recovery, generation_path
 from crescando.errors import DeadlineError, DiskError, SpecError
 from crescando.spec import ClusterSpec, Durability
 
-PHASE = f"{ACCESS}/phase"
+PHASE, TRANSPORT = f"{ACCESS}/phase", f"{ACCESS}/transport"
 
 SETTINGS_S = 10.0
 """How long an opener waits for the first participant to write its settings."""
@@ -63,7 +64,9 @@ class SharingLocks:
     """
 
     def __init__(self, root: Path, spec: ClusterSpec | None) -> None:
-        self._root = checked_root(root)
+        self._root, source = checked_root(root), LocalSource(root)
+        if (marker := read_marker(source)) is not None:
+            check_kind(source, marker, "embedded")
         with ExitStack() as stack:
             try:
                 make_directory(root)
@@ -173,17 +176,24 @@ class SharingLocks:
             if not file.try_lock():  # Some client has it open.
                 file.write(recovered_receipts(recovery.replicas))
 
-    def admit(self) -> None:
+    def admit(self, transport: str) -> None:
         """Let the others attach, once the store is served."""
         try:
+            with closing(self._created(TRANSPORT)) as file:
+                file.write(transport.encode())
             self._ownership.touch(_outcomes_of(self._generation))
             self._publish(Phase(self._generation))
         except OSError as error:
             raise unwritable(str(self._root), error) from error
 
-    def _publish(self, phase: Phase) -> None:
+    def _publish(self, phase: Phase, failure: str = "") -> None:
         with closing(self._created(PHASE)) as file:
-            file.write(phase.encode())
+            file.write(phase.encode() + failure.encode(errors="replace"))
+
+    def announce_failure(self, failure: str) -> None:
+        """Keep the clients from resending their writes, which would stop the next holder too."""
+        with suppress(OSError):
+            self._publish(Phase(self._generation), failure)
 
     def announce_exit(self) -> bool:
         """Wait until the others can do without this holder; return False if one is interrupted."""
@@ -198,8 +208,8 @@ class SharingLocks:
 
     # As a client.
 
-    def attach(self) -> Attachment | None:
-        """Attach to the holder, if it is serving and not about to exit."""
+    def attach(self, transport: str) -> Attachment | None:
+        """Attach to the holder, if it is serving and not about to exit. It must use the same transport."""
         if served_url(self._root) is None:
             return None
         with suppress(FileNotFoundError), ExitStack() as stack:
@@ -208,6 +218,13 @@ class SharingLocks:
             phases = stack.enter_context(closing(self._opened(PHASE)))
             if (phase := Phase.decode(phases.read())) is None or phase.is_paused:
                 return None
+            with closing(self._opened(TRANSPORT)) as file:
+                used = file.read().decode()
+            if used and used != transport:  # The next holder may be writing it.
+                raise SpecError(
+                    f"{self._root} is held by a process with the transport {used!r}, but this one has "
+                    f"{transport!r}. Commands always use the default; wait until that process has ended"
+                )
             outcomes = stack.enter_context(closing(self._opened(_outcomes_of(phase.generation))))
             outcomes.try_lock(is_shared=True)
             attachment = Attachment(url, phases, outcomes)
@@ -234,6 +251,10 @@ class Attachment:
         if not os.fstat(self._url.descriptor).st_nlink or self._url.try_lock(is_shared=True):
             return None
         return Phase.decode(self._phases.read())
+
+    def failure(self) -> str:
+        """Return why the holder's store has stopped, if it has failed."""
+        return Phase.decode_failure(self._phases.read())
 
     def outcomes(self) -> Outcomes:
         """Return what the holder has logged. This is known once a later holder serves."""

@@ -161,6 +161,7 @@ def open_local_store(
     report_outcomes: Callable[[Recovery], None] | None,
 ) -> LocalStore:
     """Recover a directory, even if its volume has no room for the rows that the log has changed."""
+    disk.keep_reserve()
     start = partial(LocalStore, disk, spec, make_engine, new_id, report_outcomes)
     try:
         return start()

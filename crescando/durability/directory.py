@@ -216,6 +216,7 @@ class DataDirectory:
 
     def remove_unreferenced(self, recovery: Recovery) -> None:
         """Delete what an interrupted checkpoint or start has left, since it may fill the disk."""
+        self.disk.remove(MARKER + TEMP_SUFFIX)
         self._remove_replaced()
         for replica in recovery.replicas:
             if replica.source is self.disk and replica.damage is None:

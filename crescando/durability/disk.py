@@ -39,6 +39,10 @@ class Disk(ReadableDisk, Protocol):
         """Append to an existing file; with `sync`, the whole file is durable on return."""
         ...
 
+    def require_room(self, path: str, n_bytes: int) -> None:
+        """Fail like a write if so many bytes of new rows would take space that the disk keeps in reserve."""
+        ...
+
     def link(self, source: str, target: str, names: Sequence[str]) -> None:
         """Make some immutable files of one directory available in another."""
         ...
@@ -83,6 +87,9 @@ class MemoryDisk:
 
     def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
         self._files[path] += data
+
+    def require_room(self, path: str, n_bytes: int) -> None:
+        return None
 
     def link(self, source: str, target: str, names: Sequence[str]) -> None:
         for name in names:

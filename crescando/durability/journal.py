@@ -103,6 +103,8 @@ class DiskJournal:
         self._complete_loads: tuple[str, ...] = ()
         self._is_progress_due = False
         self._record = stored.Record([], [])
+        self._restart: stored.Change | None = None
+        """Precedes the first entry of a continued log, so that a start without writes takes no space."""
         self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
         self._statements: dict[int, tuple[Shape, stored.Statement]] = {}
         """The logged form of recent shapes by id. Each shape is kept, so that its id is not reused."""
@@ -142,8 +144,7 @@ class DiskJournal:
         self._writer.files.inherit(old.folder, old.manifest.file_sizes, old.extents, keeps_all=True)
         closed = (segment_path(old.folder, x) for x in range(old.manifest.number, self._log.number))
         self._disk.link(old.folder, self._folder, [*map(basename, closed), MANIFEST])
-        # This is written with the first commit. Until then, both generations have the same content.
-        self._record.entries.append(stored.Change(position, self._state, self._keeps, (), is_restart=True))
+        self._restart = stored.Change(position, self._state, self._keeps, (), is_restart=True)
 
     @property
     def is_waiting(self) -> bool:
@@ -282,6 +283,9 @@ class DiskJournal:
         if not (record.entries or record.receipts or self._is_progress_due):
             return 0
         self._record, self._shapes = stored.Record([], []), {}
+        if self._restart is not None and record.entries:
+            record.entries.insert(0, self._restart)
+            self._restart = None
         # A chunk whose bytes arrived late has an earlier position than its neighbours.
         last = max((self.durable_position, *map(_POSITION, record.entries)))
         if last > self._position:

@@ -34,7 +34,10 @@ from crescando.runtime.scan_threads import ScanThreads
 _APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
 
 RESERVE_BYTES = 2 << 20
-"""The space that a running store leaves for the next opening, which must write before it can delete rows."""
+"""The space that new rows leave unused, so that the store can still be opened to delete some."""
+
+SMALL_FILE_BYTES = 64 << 10
+"""Larger files, which are those of checkpoints, leave a quarter of the reserve."""
 
 _Stamp = tuple[int, int, int] | None
 """The device, inode and change time of a file; None if it does not exist."""
@@ -106,12 +109,16 @@ class LocalDisk(LocalSource):
         with self._reading(MARKER):
             self._marker_checksum = self._checksum(MARKER)
         self._manifest_checksums: dict[str, int] = {}
-        self._reserve_bytes = self._unchecked_bytes = 0
+        self._reserve_bytes = 0
 
     def keep_reserve(self) -> None:
         """Leave some space unused from now on. A nearly full disk must still take the deletion of rows."""
         with suppress(OSError):
-            self._reserve_bytes = min(RESERVE_BYTES, shutil.disk_usage(self.root).free // 2)
+            self._reserve_bytes = min(RESERVE_BYTES, shutil.disk_usage(self.root).total // 8)
+
+    def require_room(self, path: str, n_bytes: int) -> None:
+        with self._writing(path):
+            self._require_space(n_bytes, self._reserve_bytes)
 
     def forget_failure(self) -> None:
         """Accept writes again. The caller must discard all that it has built on this disk, and recover."""
@@ -120,7 +127,8 @@ class LocalDisk(LocalSource):
     def write(self, path: str, data: bytes | memoryview) -> None:
         with self._writing(path):
             self._make_directory(dirname(path))
-            self._require_space(len(data))
+            if len(data) > SMALL_FILE_BYTES:
+                self._require_space(len(data), self._reserve_bytes // 4)
             descriptor = self._create(path + TEMP_SUFFIX)
         try:  # Without the mutex, so that the log does not wait for a checkpoint.
             with open(descriptor, "wb") as file:
@@ -147,7 +155,6 @@ class LocalDisk(LocalSource):
                 self._check(self._marker_path)
                 file = self._file_to_append(path)
                 self._check_file(file)
-                self._require_space(len(data))
                 n_written = os.write(file.descriptor, data)
                 while n_written < len(data):
                     n_written += os.write(file.descriptor, memoryview(data)[n_written:])
@@ -221,13 +228,9 @@ class LocalDisk(LocalSource):
             os.unlink(self.lock.locate(path), dir_fd=self.lock.descriptor)
         return self.lock.ownership.create_file(self.lock.locate(path))
 
-    def _require_space(self, n_bytes: int) -> None:
-        """Refuse a write that would use up the reserve. Small ones are checked together."""
-        self._unchecked_bytes += n_bytes
-        if self._reserve_bytes and self._unchecked_bytes > self._reserve_bytes // 4:
-            self._unchecked_bytes = 0
-            if shutil.disk_usage(self.root).free - n_bytes < self._reserve_bytes:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    def _require_space(self, n_bytes: int, spare_bytes: int) -> None:
+        if spare_bytes and shutil.disk_usage(self.root).free - n_bytes < spare_bytes:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _is_directory(self, path: str) -> bool:
         with suppress(FileNotFoundError):

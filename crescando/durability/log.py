@@ -23,11 +23,14 @@ from msgspec.structs import replace
 
 from crescando.catalog.differences import changes, differing
 from crescando.durability.disk import Disk, ReadableDisk
-from crescando.durability.format import Change, Delta, Entry, Record, State
+from crescando.durability.format import Change, Chunk, CounterChange, Delta, Entry, Record, State
 from crescando.errors import DiskError
 
 SEGMENT_BYTES = 16 << 20
 """A segment is read into memory whole, so it ends at about this size."""
+
+UNCHECKED_BYTES = 64 << 10
+"""The free space is checked at the first record, and then at this interval."""
 
 _MAGIC = b"CRLG"
 _HEADER = struct.Struct("<4sQII")
@@ -101,6 +104,7 @@ class LogWriter:
         self._disk = disk
         self._folder = folder
         self._size = 0
+        self._unchecked_bytes = UNCHECKED_BYTES
         self._definitions = _Definitions()
         disk.write(segment_path(folder, number), b"")
 
@@ -108,6 +112,10 @@ class LogWriter:
         """Append one record and return its size."""
         frame = bytearray(_HEADER.size)
         _ENCODER.encode_into(_converted(record, self._definitions.omitted), frame, _HEADER.size)
+        self._unchecked_bytes += len(frame)
+        if self._unchecked_bytes > UNCHECKED_BYTES and _may_add_rows(record):
+            self._disk.require_room(segment_path(self._folder, self.number), len(frame))
+            self._unchecked_bytes = 0
         self._append(frame, sync=sync)
         if self._size >= SEGMENT_BYTES:
             self.roll()
@@ -129,6 +137,14 @@ class LogWriter:
         self._size += len(frame)
 
 
+def _may_add_rows(record: Record) -> bool:
+    """Return False for a record that only deletes rows or changes definitions."""
+    return any(each.kind != "delete" for each in record.statements) or any(
+        isinstance(each, Chunk | CounterChange) or (isinstance(each, Change) and each.loads)
+        for each in record.entries
+    )
+
+
 def _framed(frame: bytearray, offset: int) -> bytearray:
     """Fill in the header that precedes a payload."""
     length, checksum = len(frame) - _HEADER.size, crc32(memoryview(frame)[_HEADER.size :])
@@ -137,10 +153,10 @@ def _framed(frame: bytearray, offset: int) -> bytearray:
 
 
 def close_log(disk: Disk, folder: str, number: int) -> int:
-    """Make the last segment of a log immutable, without any torn record; return the number of the next."""
+    """Make the entries of a log immutable, without any torn record; return the next segment's number."""
     last = Segment(disk, folder, number)
-    if last.is_empty:
-        return number
+    if not any(record.entries for record in last):
+        return number  # It is not needed.
     if last.is_torn:
         disk.write(last.path, disk.read(last.path, 0, last.end))
     disk.write(segment_path(folder, number + 1), b"")

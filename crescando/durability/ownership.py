@@ -30,24 +30,28 @@ class Ownership:
         self._descriptor = descriptor
         self._root = status = root.stat()
         creator = (root / MARKER).stat().st_uid if (root / MARKER).exists() else None
-        # A volume of root's can be writable for the user whose store it holds.
-        self._user, self._group = status.st_uid or creator or 0, status.st_gid
+        # A volume can be writable for the user whose store it holds without belonging to that user.
+        self._user, self._group = creator or status.st_uid, status.st_gid
         self._mode = stat.S_IRWXU | status.st_mode & (stat.S_ISGID | stat.S_IRWXG | _READABLE)
         # Most directories are readable for all by default, which is no decision to publish the rows.
         self._is_public = any(map(_is_readable_for_all, root.glob("generation-*")))
         if sys.platform == "win32" or creator is None or not self._user:
             return
-        if os.geteuid() not in (0, self._user, creator) and not self._shares_group():
+        if os.geteuid() not in (0, self._user, status.st_uid) and not self._shares_group():
             raise DiskError(
                 str(root),
                 f"belongs to UID {self._user}, who could not use the files that UID {os.geteuid()} would "
                 "write; run this as that user or as root, or open it with read_only=True",
             )
 
+    @property
+    def _is_group_writable(self) -> bool:
+        return self._mode & stat.S_IRWXG == stat.S_IRWXG
+
     def _shares_group(self) -> bool:
         import pwd
 
-        if self._mode & stat.S_IRWXG != stat.S_IRWXG or self._group not in (os.getegid(), *os.getgroups()):
+        if not self._is_group_writable or self._group not in (os.getegid(), *os.getgroups()):
             return False
         try:
             owner = pwd.getpwuid(self._user)
@@ -68,8 +72,10 @@ class Ownership:
             os.close(self.create_file(path))
 
     def create_directory(self, path: str, *, is_private: bool = False) -> None:
-        """Create a subdirectory. One that `is_private` admits only the owner."""
-        mode = stat.S_IRWXU if is_private else self._mode if self._is_public else self._mode & ~_READABLE
+        """Create a subdirectory. One that `is_private` admits only those who may have to remove it."""
+        mode = self._mode if self._is_public and not is_private else self._mode & ~_READABLE
+        if is_private and not self._is_group_writable:
+            mode = stat.S_IRWXU
         with self._parent_of(path) as (parent, name):
             if sys.platform == "win32":
                 os.mkdir(name, stat.S_IRWXU)
@@ -79,6 +85,11 @@ class Ownership:
             descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
             self._assign(descriptor, parent, mode)
             os.close(descriptor)
+
+    def show_to_writers(self, descriptor: int) -> None:
+        """Let all users who can write the directory read a private file."""
+        if self._is_group_writable:
+            self._assign(descriptor, self._descriptor, 0o640)
 
     def assign_files(self, folder: Path) -> None:
         """Pass the files that other code has written in a private folder to the owner."""

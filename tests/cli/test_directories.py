@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando.cli.main import main
 from crescando.cluster.commands import open_directory
-from crescando.errors import DiskError
+from crescando.errors import DiskError, SpecError
 from tests.durability.test_space import on_volume, output_of, python, unshared
 
 OWNER = 65_534
@@ -122,3 +122,33 @@ def test_another_container_learns_why_it_cannot_share(path):
     code = "try:\n    crescando.open(path, shared=True)\nexcept Exception as error:\n    print(error)"
     with crescando.open(path, shared=True):
         assert "share its network namespace" in output_of([*unshared("-n"), *python(code, path)])
+
+
+@needs_root
+def test_root_leaves_a_store_to_its_user_in_the_volume_of_another(path):
+    for each in entries_of(path):
+        os.chown(each, OWNER, OWNER)
+    os.chown(path, OWNER - 1, OWNER - 1)
+    path.chmod(0o777)
+    run(path, "sql", "INSERT INTO t VALUES (2)")
+    assert {each.stat().st_uid for each in path.rglob("*")} == {OWNER}
+
+
+def test_a_group_can_remove_what_a_killed_member_has_served(path):
+    path.chmod(0o2770)
+    with crescando.open(path, shared=True):
+        modes = [stat.S_IMODE((path / "access" / x).stat().st_mode) for x in ("", "url", "client.pem")]
+    assert modes == [0o2770, 0o640, 0o600]
+
+
+def test_another_transport_is_reported_at_once(path):
+    pytest.importorskip("crescando_unix")
+    with crescando.open(path, shared=True, transport="unix"), pytest.raises(SpecError, match="'unix'"):
+        open_directory(str(path))
+
+
+def test_a_refused_command_leaves_a_backup_unchanged(path, tmp_path):
+    run(path, "backup", backup := tmp_path / "backup")
+    before = entries_of(backup)
+    assert main(["sql", "--db", str(backup), "INSERT INTO t VALUES (2)"]) != 0
+    assert entries_of(backup) == before

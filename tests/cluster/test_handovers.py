@@ -101,7 +101,7 @@ def test_an_outcome_outlasts_checkpoints_and_holders(path, monkeypatch):
     monkeypatch.setattr("crescando.roles.storage.reporting.Reporter.take_to_send", lambda _: [])
     with crescando.open(path, shared=True) as holder, never_holding(path) as store:
         locks = store.cluster._participant._locks
-        monkeypatch.setattr(locks, "attach", lambda: None)
+        monkeypatch.setattr(locks, "attach", lambda _: None)
         monkeypatch.setattr(locks, "report", lambda *_: None)
         written = store.table("counters").update("id = 1", "n = n + 1")
         written.stable()
@@ -216,4 +216,17 @@ sys.stdin.readline()
     with holder_process(path) as holder, crescando.open(path, shared=True) as store:
         instruct(holder, code)
         assert crescando.backup(store, tmp_path / "backup").rows["counters"] == 3
+        assert store.cluster.is_holder
+
+
+def test_vacuum_begins_again_with_the_successor(path):
+    code = """
+from crescando.roles.storage.vacuum import VacuumJob
+VacuumJob.advance = lambda *_: os._exit(0)
+print("ready", flush=True)
+sys.stdin.readline()
+"""
+    with holder_process(path) as holder, crescando.open(path, shared=True) as store:
+        instruct(holder, code)
+        store.sql("VACUUM")
         assert store.cluster.is_holder

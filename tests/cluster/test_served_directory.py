@@ -50,12 +50,13 @@ def test_the_credentials_are_private_long_lived_and_removed(store, path):
 def test_a_copy_does_not_lead_to_the_original(store, path, tmp_path):
     store.serve()
     copy = shutil.copytree(path, tmp_path / "copy")
+    certificate = shutil.copy(copy / "access/client.pem", tmp_path)
 
     assert main(["sql", "--db", str(copy), "INSERT INTO t VALUES (2)"]) == 0
     assert store.table("t").count() == 1
     store.close()
     with crescando.open(path) as again, pytest.raises(SessionRefusedError):
-        crescando.connect(again.serve(), tls=copy / "access/client.pem")
+        crescando.connect(again.serve(), tls=certificate)
 
 
 def test_a_client_and_its_feed_survive_a_restart(store, path):

@@ -33,6 +33,9 @@ class FailingDisk(SimulatedDisk):
         self.durable, self.share, self.random = dict(files), share, Random(seed)
         self.n_acknowledged, self.failures = 0, []
 
+    def keep_reserve(self):
+        pass
+
     def _record(self):
         if self.random.random() < self.share:
             self.failures.append((self.n_acknowledged, self.after_power_failure(self.random)))

@@ -41,7 +41,7 @@ def logged(path, work):
 )
 def test_only_small_writes_share_a_batch_across_records(tmp_path, statement, size, sizes):
     records = logged(tmp_path, lambda store: [store.sql(statement, ("x" * size,)) for _ in range(6)])
-    steps = replay.batches(replay.entries_of(records), {})
+    steps = replay.batches(replay.entries_of(records), schemas_of(records[0].entries[0].state))
     assert [len(step) for step in steps if isinstance(step, list)] == sizes
 
 
@@ -68,7 +68,7 @@ def test_deleted_rows_of_idle_tables_are_freed(tmp_path):
     engine, keys = ScanEngine(), np.random.default_rng(0).permutation(1 << 16) << 40
     rows = (Column(DataType.INT64, keys), Column(DataType.INT64, keys))
     engine.set_ranges((FULL_RING,))
-    for table in replay.reclaiming(engine, range(16)):
+    for table, _ in enumerate(replay.reclaiming(engine, [[write(2)]] * 16)):
         engine.create_table(type(schema)(schema.name, schema.columns, "k", ("k",), id=table))
         engine.execute([Operation(1, REPLAYER, 1, Shape(Kind.INSERT, table, 0, columns=(0, 1)), rows, ())])
         engine.execute([Operation(2, REPLAYER, 2, Shape(Kind.DELETE, table, 0), (), ())])

@@ -256,3 +256,26 @@ for shared in False, True:
         print(store.table("t").count())
 """
     assert on_volume(tmp_path, 4, code) == "1\n1"
+
+
+@quick_cases("True")
+@pytest.mark.parametrize("shared", [False, True])
+def test_restarts_do_not_use_up_the_reserve(tmp_path, shared):
+    code = f"""
+import numpy, pytest, shutil
+random, free = numpy.random.default_rng(1), []
+for _ in range(6):
+    with crescando.open(path, shared={shared}) as store:
+        store.sql("CREATE TABLE IF NOT EXISTS t (id SERIAL, v BIGINT)")
+        with pytest.raises(crescando.errors.DiskError, match="space"):
+            for _ in range(5_000):
+                store.table("t").insert({{"v": random.integers(2**60, size=2_000)}}).result()
+        assert not {shared} or store.table("t").count()
+    free.append(shutil.disk_usage(path).free)
+print(free[-1] == free[-2] > 100_000 or free)
+with crescando.open(path) as store:
+    store.sql("DROP TABLE t")
+    store.sql("VACUUM")
+print(shutil.disk_usage(path).free > 4_000_000)
+"""
+    assert on_volume(tmp_path, 4, code) == "True\nTrue"

@@ -98,8 +98,11 @@ class FencedClient(Client):
                 self._in_doubt[number] = operation
         self.close(reason)
 
-    def resolve(self, find_logged: FindLogged) -> None:
-        """Complete the interrupted messages that the log has, and count the others as unsent."""
+    def resolve(self, find_logged: FindLogged, refusal: OperationError | None) -> None:
+        """Complete the interrupted messages that the log has, and count the others as unsent.
+
+        With a `refusal`, the other writes and changes fail with that instead.
+        """
         in_doubt, self._in_doubt = self._in_doubt, {}
         if not in_doubt:
             return
@@ -114,10 +117,14 @@ class FencedClient(Client):
                 if isinstance(operation := in_doubt.get(report.number), InFlight):
                     operation.add_counts(report, written.arcs)
         for number, message in sorted(in_doubt.items()):
-            if isinstance(message, InFlight):
+            if refusal and isinstance(message, InFlight) and not (message.is_read or number in logged):
+                self._events.append(Completion(message.token, error=refusal))
+            elif isinstance(message, InFlight):
                 self._resolve(message, is_logged=number in logged, is_overtaken=number < last_write)
             elif number in logged:
                 self._events.append(Completion(message, is_stable=True))
+            elif refusal and self.is_joined:
+                self._events.append(Completion(message, error=refusal))
             else:
                 self._unsent.append((message, None))
 

@@ -116,6 +116,9 @@ LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 SURVEYED_BYTES = 1 << 14
 """After a cycle with larger writes, the engine looks for tables that have become long."""
 
+UNSURVEYED: tuple[type, ...] = CreateTable, SetCounter
+"""The changes that cannot affect a long table. A survey after each would visit every table."""
+
 _OPERATION = {Operation}
 _NONE_CANCELLED: frozenset[tuple[ProcessId, int]] = frozenset()
 
@@ -827,7 +830,7 @@ class Storage:
             # Read-only transactions send many, so they skip the journal and the other effects.
             self.pins.on_config(message, self.config, at, self._now_s)
             return
-        if not isinstance(body, CreateTable | SetCounter):  # A survey visits every table.
+        if not isinstance(body, UNSURVEYED):
             self._survey_upto = at
         orders = [] if previous is None else self._load_orders(message, previous)
         writes = self._published_writes(body, message) if isinstance(body, Publish) and body.written else []

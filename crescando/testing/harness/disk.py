@@ -58,6 +58,9 @@ class SimulatedDisk:
         for name in names:
             self.write(f"{target}/{name}", self.read(f"{source}/{name}"))
 
+    def require_room(self, path: str, n_bytes: int) -> None:
+        return None
+
     def offload(self, steps: Iterator[None]) -> None:
         return None
 
