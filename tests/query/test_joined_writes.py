@@ -178,6 +178,7 @@ def test_a_change_between_the_query_and_the_write_is_not_lost(store, monkeypatch
     assert store.sql("UPDATE t SET n = n + m FROM u WHERE w = 'x' AND id = 1 RETURNING n").rows() == [(107,)]
 
 
+@pytest.mark.real_thresholds
 @pytest.mark.parametrize(
     ("sql", "unrelated"),
     [

@@ -95,7 +95,7 @@ class Draft:
         """Whether `can_defer` held for the latest new entry. A single table needs no reserved ids."""
         self._process = self._backend.process
         self._mutex = threading.RLock()
-        self.is_used = self.is_closed = self._is_copying = False
+        self.is_used = self.is_closed = self._is_copying = self._needs_release = False
         self.error: CrescandoError | None = None
 
     # Definitions.
@@ -570,9 +570,12 @@ class Draft:
     def close(self) -> Future[object] | None:
         """Discard the draft unless it has been published; return the request for that, if one is needed."""
         with self._mutex, suppress(ClosedError):
-            was_closed, self.is_closed = self.is_closed, True
+            self._needs_release |= self.is_used and not self.is_closed
+            self.is_closed = True
             self._deferred.remove(self._deferred.tables)
-            return self._backend.publish(self._owner) if self.is_used and not was_closed else None
+            request = self._backend.publish(self._owner) if self._needs_release else None
+            self._needs_release = False  # Only now, since an interrupted call is repeated.
+            return request
         return None
 
 

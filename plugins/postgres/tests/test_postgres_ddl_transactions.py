@@ -78,6 +78,7 @@ def test_entries_without_rows_roll_back(world):
 
 
 @pytest.mark.own_placement("drops the partition key", under="tenant")
+@pytest.mark.real_thresholds
 def test_tables_that_keep_their_rows_are_not_copied(world):
     before = world.ids()
     world.first.execute(

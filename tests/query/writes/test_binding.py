@@ -14,6 +14,7 @@ STATEMENTS = [
 ]
 
 
+@pytest.mark.real_thresholds
 @pytest.mark.parametrize("statement", STATEMENTS)
 def test_one_binder_serves_all_executions(statement, monkeypatch):
     binders, create = [], QueryBinder.__init__

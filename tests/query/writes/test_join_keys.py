@@ -6,6 +6,7 @@ import crescando
 from crescando.query.writes import join_keys
 
 
+@pytest.mark.real_thresholds
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_join_key_that_changes_after_it_was_read_is_followed(monkeypatch, has_written):
     with crescando.open(dialect="postgres") as store, store.subsession() as other:
