@@ -37,10 +37,11 @@ def loaded(rows):
 
 def test_only_a_load_after_changes_causes_a_search_for_unused_strings(loaded, rows):
     with spy(StringCleanup, "run") as searches:
-        loaded.sql("DELETE FROM items WHERE id % 2 >= 0")
+        loaded.sql("DELETE FROM items WHERE id % 100 = 0")
         assert not searches.called
+        pq.write_table(pa.table({"id": [0], "name": ["0"]}), rows)
         crescando.load_file(loaded, rows, "items")
-        loaded.sql("DELETE FROM items WHERE id % 2 = 0")
+        loaded.sql("DELETE FROM items WHERE id % 100 = 1")
         assert searches.called
 
 
