@@ -1,4 +1,4 @@
-"""Create the files of a data directory with its owner, group and permissions, whoever opens it."""
+"""Create the files of a data directory with its owner, group and permissions, under any user."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class Ownership:
     def _assign(self, descriptor: int, parent: int | None, mode: int) -> None:
         if sys.platform == "win32" or parent is None:
             return
-        # A symbolic link must not make root hand over a file in somebody else's directory.
+        # A symbolic link must not make root hand over a file in another user's directory.
         folder = os.fstat(parent)
         is_inside = folder.st_uid == self._user or os.path.samestat(folder, self._root)
         try:
