@@ -96,6 +96,15 @@ def test_an_outcome_that_the_successor_cannot_report_is_unknown(path, monkeypatc
         assert (raised.value.applied, value(store, "SELECT sum(n) FROM counters")) == ("unknown", 1)
 
 
+def test_a_write_whose_receipt_omits_its_rows_takes_effect_once(path):
+    with holder_process(path) as holder, crescando.open(path, shared=True) as store:
+        limit = "from crescando.durability import receipts; receipts.RETURNED_BYTES_MAX = 0"
+        instruct(holder, limit + DYING.format(n_records=1, is_logged=True))
+        with pytest.raises(OperationError) as raised:
+            store.sql(INCREMENT)
+        assert (raised.value.applied, value(store, "SELECT sum(n) FROM counters")) == ("yes", 1)
+
+
 def test_an_outcome_outlasts_checkpoints_and_holders(path, monkeypatch):
     monkeypatch.setattr(handover, "SILENT_S", 0.1)
     monkeypatch.setattr("crescando.roles.storage.reporting.Reporter.take_to_send", lambda _: [])

@@ -4,6 +4,7 @@ import errno
 import struct
 import subprocess
 import sys
+import time
 from random import Random
 
 import numpy as np
@@ -14,6 +15,7 @@ from crescando.durability.checkpoint import CheckpointWriter
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import unwritable
 from crescando.engine.storage.vacuum import REWRITTEN_ROWS
+from crescando.errors import DeadlineError
 from tests.cluster.test_large_writes import eventually
 from tests.cluster.test_shared import repeating
 from tests.scale import quick_cases, scaled
@@ -66,6 +68,18 @@ def test_replaced_strings_do_not_accumulate(tmp_path, n_rows, n_replaced, length
         sizes.append(size_of(tmp_path))
         fresh = sizes[0]
     assert max(sizes) <= 3 * fresh
+
+
+@pytest.mark.parametrize("limit", ["QUICK_ROWS", "QUICK_BYTES"])
+def test_replaced_strings_do_not_accumulate_in_a_large_table(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(f"crescando.engine.storage.vacuum.{limit}", 0)
+    random, sizes = Random(1), []
+    for _ in range(12):
+        with crescando.open(tmp_path) as store:
+            store.sql("CREATE TABLE IF NOT EXISTS t (id INT PRIMARY KEY, body TEXT)")
+            store.table("t").upsert([(key, random.randbytes(2_000).hex()) for key in range(1_000)]).result()
+        sizes.append(size_of(tmp_path))
+    assert max(sizes) <= 3 * sizes[0]
 
 
 def test_few_long_strings_are_collected_while_the_store_runs():
@@ -233,6 +247,22 @@ def test_openings_without_room_for_a_checkpoint_continue_the_log(tmp_path, monke
                 assert rows_of(store) == rows_of(model)
     assert len(list(tmp_path.glob("generation-*/*/log-*"))) == 1
     assert len(list(tmp_path.glob("set-aside/*"))) == 2
+
+
+def test_only_an_explicit_timeout_limits_a_long_vacuum(monkeypatch):
+    def slow_steps(_):
+        end_s = time.monotonic() + 3
+        while time.monotonic() < end_s:
+            yield
+
+    monkeypatch.setattr("crescando.engine.scan.engine.vacuum_steps", slow_steps)
+    with crescando.open(timeout_s=2) as store:
+        store.sql("CREATE TABLE t AS SELECT 1 AS v")
+        start_s = time.monotonic()
+        store.sql("VACUUM")
+        assert time.monotonic() - start_s > 2
+        with pytest.raises(DeadlineError):
+            store.sql("VACUUM", timeout_s=0.5)
 
 
 def test_vacuum_has_no_effect_in_a_read_only_session(tmp_path):

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 from crescando._clock import time
 from crescando._logs import get_logger
-from crescando.errors import CrescandoError
-from crescando.protocol.vacuum import VacuumRequest
+from crescando._threads import Future
+from crescando.client.futures.waiting import block_all
+from crescando.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.query.execute.running import StatementRun
 from crescando.sql.tree import Node
+from crescando.types import ProcessId
 
 logger = get_logger(__name__)
 
-RETRY_S = 0.1
+POLL_S = 0.25
 
 
 def vacuum(run: StatementRun, node: Node) -> None:
@@ -38,11 +41,20 @@ def _skipped_tables(run: StatementRun, tables: tuple[int, ...]) -> set[int]:
     """Ask every storage process, and begin again if one fails meanwhile."""
     backend, request = run.dispatcher.home.backend, partial(VacuumRequest, tables=tables)
     while True:
-        replies = [backend.ask(process, request) for process in run.wait(backend.holders())]
-        try:
-            return {table for each in replies for table in run.wait(each).skipped}
-        except CrescandoError:
-            if not any(each.done() and each.exception() for each in replies):
-                raise
+        replies = {process: backend.ask(process, request) for process in run.wait(backend.holders())}
+        _wait_for_all(run, replies)
+        if not any(each.exception() for each in replies.values()):
+            return {table for each in replies.values() for table in each.result().skipped}
         run.check()
-        time.sleep(RETRY_S)
+        time.sleep(POLL_S)
+
+
+def _wait_for_all(run: StatementRun, replies: Mapping[ProcessId, Future[VacuumReply]]) -> None:
+    """The work grows with the tables, so the default timeout runs only while a process is silent."""
+    session = run.dispatcher.home
+    has_default_timeout = run.timeout_s == session.timeout_s
+    while not block_all(replies.values(), POLL_S):
+        probes = [session.backend.ask_room(process) for process, reply in replies.items() if not reply.done()]
+        if block_all(probes, run.left_s) and has_default_timeout:
+            run.restart_deadline()
+        run.check_query()

@@ -92,6 +92,10 @@ class StatementRun:
         """The time until the deadline."""
         return self._deadline.left_s()
 
+    def restart_deadline(self) -> None:
+        """Grant the whole timeout again."""
+        self._deadline = Deadline(self.timeout_s)
+
     def check(self, *, is_change: bool = True) -> None:
         """Raise if the statement was cancelled or, before a change, if its deadline has passed."""
         if self._is_cancelled:
