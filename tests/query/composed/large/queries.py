@@ -112,8 +112,11 @@ def teams(values):
 
 
 def crowd(values):
-    """Yield so many queries of two shapes that, sent together, they run in a cycle and not as programs."""
-    for number in range(CROWD_OF_SHAPE + 2):
+    """Yield so many queries of two shapes that, sent together, they run in a cycle and not as programs.
+
+    Timing can divide them among several batches, of which one must still be a crowd.
+    """
+    for number in range(4 * CROWD_OF_SHAPE):
         middle = values.rng.choice(values.hot[:2]) + values.rng.uniform(-0.01, 0.01)
         low, high = (values.at("events", "tz", middle + x) for x in (-values.radius, values.radius))
         yield f"SELECT count(*), max(k) FROM events WHERE tz BETWEEN {low} AND {high}"
