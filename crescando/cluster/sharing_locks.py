@@ -79,6 +79,7 @@ class SharingLocks:
             except OSError as error:
                 raise unwritable(str(root), error) from error
             self.close = stack.pop_all().close
+        self._joined_s = time.monotonic()
         self._generation = 0
         """That of this participant's own store, once it has recovered."""
 
@@ -153,18 +154,19 @@ class SharingLocks:
 
     def report(self, phase: Phase, state: State) -> None:
         """Publish this participant's status. If the disk is full, the holder does not wait for it."""
+        status = Status(phase.generation, phase.pause, state, time.monotonic(), self._joined_s)
         with suppress(OSError):
-            self._status.write(Status(phase.generation, phase.pause, state, time.monotonic()).encode())
+            self._status.write(status.encode())
 
-    def others(self) -> dict[int, Status]:
-        """Return the statuses of the other live participants, by their numbers."""
-        found = {}
+    def others(self) -> list[Status]:
+        """Return the statuses of the other live participants."""
+        found = []
         with suppress(OSError):
             for number in count():
                 with closing(self._opened(f"{PARTICIPANTS}/{number}")) as file:
                     is_live = number != self._number and not file.try_lock(is_shared=True)
                     if is_live and (status := Status.decode(file.read())) is not None:
-                        found[number] = status
+                        found.append(status)
         return found
 
     # As the holder.

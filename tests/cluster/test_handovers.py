@@ -8,12 +8,13 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 import crescando
 from crescando.cluster import handover
-from crescando.cluster.handover import Stage
+from crescando.cluster.handover import Phase, Stage, State, Status
 from crescando.durability import receipts
 from crescando.engine.write_results import Count, Written
 from crescando.errors import OperationError, RowsRejectedError
@@ -180,6 +181,27 @@ def test_a_holder_serves_those_that_were_waiting(path):
             written = table.update("id = 1", "n = n + 1")
             crescando.open(path, shared=True).close()
             assert written.result(5).affected == 1
+
+
+@pytest.mark.parametrize("connecting_s", [0.2, 1.0])
+@pytest.mark.parametrize("busy_until_s", [0.0, 3.0])
+def test_a_stream_of_short_jobs_does_not_keep_a_holder(monkeypatch, connecting_s, busy_until_s):
+    clock, phases, arrivals_s = SimpleNamespace(now_s=0.0), [Phase(1)], [-0.1]
+
+    def sleep(seconds):
+        clock.now_s += seconds
+        if not phases[-1].is_paused and clock.now_s > arrivals_s[-1] + connecting_s / 3:
+            arrivals_s.append(clock.now_s)
+
+    def statuses():
+        jobs = [Status(1, 0, State.WAITING, x, x) for x in arrivals_s if clock.now_s < x + connecting_s]
+        state = State.BUSY if clock.now_s < busy_until_s else State.QUIET
+        return [*jobs, Status(1, phases[-1].pause, state, clock.now_s, joined_s=-60.0)]
+
+    monkeypatch.setattr(handover, "time", SimpleNamespace(monotonic=lambda: clock.now_s, sleep=sleep))
+    assert handover.Exit(1, statuses, phases.append).run()
+    first_served_s = connecting_s - 0.1
+    assert max(first_served_s, busy_until_s) <= clock.now_s <= busy_until_s + 2 * connecting_s + 0.1
 
 
 @pytest.mark.parametrize("obstacle", ["pin", "advisory lock", "suspended process"])
