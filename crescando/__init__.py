@@ -7,6 +7,37 @@
 ...     done = seats.insert([{"flight": 7, "seat": "3C"}, {"flight": 8, "seat": "9F"}]).result()
 ...     seats.select(where=col("seat").like("9%")).rows()
 [(8, '9F')]
+
+Routers put all operations into one log, and storage processes execute it in shared scans. Four layers do
+that. Each has its abstract interface in a module ``base``, and plug-ins can replace it:
+
+- ``transport``: channels between processes, over mutual TLS or within one program.
+- ``consensus``: the order of the log, by Multi-Paxos.
+- ``routing``: the processes that receive each message (``destset``, ``apply`` and ``suspects``).
+- ``engine``: the rows and their shared scans, in NumPy, numexpr and numba.
+
+``composition`` is the composition root: it selects an implementation of each layer and builds the processes.
+``roles`` has the state machines of clients, storage processes and supervisors, ``protocol`` their messages,
+and ``runtime`` the event loop that runs them.
+
+A statement reaches that core through these packages, in this order:
+
+- ``cluster``: `open` and `connect`.
+- ``session``: the objects that they return, such as `Store`.
+- ``sql``, ``expressions`` and ``query``: the parser, the type checker, and the planner with its executors.
+- ``transactions``: buffered writes, row locks and commits.
+- ``client``: the table API, and the requests and handles in the caller's thread.
+- ``backend``: the passage from that thread to the event loop, on which ``roles.client`` runs.
+
+The other packages are:
+
+- Definitions: ``catalog`` and ``datatypes``, with the modules ``schema`` and ``spec``.
+- Storage: ``durability`` (log and checkpoints), ``backups``, ``memory`` (its limit), and ``warming``, which
+  compiles the kernels.
+- Operations: ``nodes`` (servers and their launcher), ``administration`` (moves and status) and ``dashboard``.
+- Applications: ``cli``, ``dbapi``, ``spark``, ``files``, ``demo``, and ``mirror``, which applies the changes
+  of another database.
+- ``testing``: the simulator, and conformance suites for plug-ins.
 """
 
 from __future__ import annotations
