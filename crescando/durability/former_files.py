@@ -15,9 +15,7 @@ from crescando.durability.progress import Progress, Report
 from crescando.durability.recovery import generation_path, rebuild
 from crescando.durability.row_files import size_of
 from crescando.durability.stored_replica import StoredReplica
-from crescando.engine.base import Engine, FormerRows
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.former_rows import ScanFormerRows
+from crescando.engine.base import Engine, FormerRows, is_segment_engine
 from crescando.errors import DiskError
 from crescando.scopes import cut
 
@@ -46,7 +44,8 @@ def read_former_files(
     if latest is None:
         return FormerFiles(position)
     n_bytes = sum(size_of(each) for rows in latest.manifest.tables for each in rows.buffers)
-    if not isinstance(engine, ScanEngine) or n_bytes > bytes_max or latest.state.routing is not None:
+    segments: object = engine
+    if not is_segment_engine(segments) or n_bytes > bytes_max or latest.state.routing is not None:
         return FormerFiles(position, n_bytes)
     ranges, checkpoint = cut(latest.scope, sorted(at for _, at in latest.state.ring)), None
     progress = Progress(f"reading {disk.describe(latest.folder)}", report)
@@ -54,4 +53,4 @@ def read_former_files(
         checkpoint = rebuild(engine, latest, ranges, (), latest.state, progress)
     except DiskError as error:
         _log.warning("%s is damaged; the other replicas supply its rows", error.path)
-    return FormerFiles(position, n_bytes, ScanFormerRows(engine), checkpoint)
+    return FormerFiles(position, n_bytes, segments.as_former_rows(), checkpoint)

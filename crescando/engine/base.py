@@ -738,6 +738,10 @@ class SegmentEngine(Protocol):
         """
         ...
 
+    def as_former_rows(self) -> FormerRows:
+        """Give up the rows, as a cache for the transfers to another engine. Do not use this one again."""
+        ...
+
 
 def is_segment_engine(engine: object) -> TypeGuard[SegmentEngine]:
     """Return whether an engine implements `SegmentEngine`."""

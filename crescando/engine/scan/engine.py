@@ -29,6 +29,7 @@ from crescando.engine.base import (
     Engine,
     Explained,
     Failed,
+    FormerRows,
     PinnedTables,
     Results,
     TransferChunk,
@@ -419,6 +420,12 @@ class ScanEngine(OldEngineMethods):
         identities = restore_table(restored, layout, buffers, self._workers)
         restored.request_upkeep()
         return identities
+
+    def as_former_rows(self) -> FormerRows:
+        """See `SegmentEngine.as_former_rows`."""
+        from crescando.engine.scan.former_rows import ScanFormerRows
+
+        return ScanFormerRows(self)
 
     def _account_for(self, snapshot: ScanRangeSnapshot | ScanStoredImage) -> None:
         self._range_snapshots = (

@@ -8,12 +8,12 @@ sender's snapshot whatever the former rows were, so neither their age nor their 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from typing import Protocol
 
 import numpy as np
 
-from crescando.engine.base import BucketSums, StaleBuckets
+from crescando.engine.base import BucketSums, Engine, StaleBuckets
 from crescando.engine.scan.bulk.range_snapshot import CHUNK_ROWS, VisibleRowsSnapshot
-from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.storage.row_hasher import RowHasher
 from crescando.engine.storage.table import ScanTable
 from crescando.scopes import covers, cut
@@ -26,13 +26,19 @@ BUCKETS_MAX = 1 << 22
 """Roughly the most buckets of a transfer, which bounds the message with their sums."""
 
 
+class TableOwner(Engine, Protocol):
+    """What this module needs of a `ScanEngine`, which imports it."""
+
+    def tables_to_change(self) -> dict[int, ScanTable]: ...
+
+
 class ScanFormerRows:
     """Implements `engine.base.FormerRows` with the tables of an engine that is no longer used."""
 
-    def __init__(self, engine: ScanEngine) -> None:
+    def __init__(self, engine: TableOwner) -> None:
         self._tables = engine.tables_to_change()
 
-    def shadow(self, main: ScanEngine, ranges: Scope) -> ScanEngine:
+    def shadow(self, main: TableOwner, ranges: Scope) -> TableOwner:
         pairs = list(self._pairs(main))
         # The other tables were dropped or rewritten, and their successors need the memory.
         for table_id in self._tables.keys() - {table.schema.id for _, table in pairs}:
@@ -49,14 +55,14 @@ class ScanFormerRows:
             _move_rows(former, table)
         return shadow
 
-    def take_back(self, engine: ScanEngine) -> None:
+    def take_back(self, engine: TableOwner) -> None:
         for former, table in self._pairs(engine):
             _move_rows(table, former)
 
     def release(self) -> None:
         self._tables.clear()
 
-    def _pairs(self, engine: ScanEngine) -> Iterator[tuple[ScanTable, ScanTable]]:
+    def _pairs(self, engine: TableOwner) -> Iterator[tuple[ScanTable, ScanTable]]:
         """Yield each former table with the engine's, if that stores and places the same keys."""
         for table_id, table in engine.tables_to_change().items():
             former = self._tables.get(table_id)
@@ -65,7 +71,7 @@ class ScanFormerRows:
             if all(former.types.get(column_id, kind) is kind for column_id, kind in table.types.items()):
                 yield former, table
 
-    def summarize(self, shadow: ScanEngine, seed: int) -> Generator[None, None, BucketSums]:
+    def summarize(self, shadow: TableOwner, seed: int) -> Generator[None, None, BucketSums]:
         tables, sums = [each for each in shadow.tables_to_change().values() if each.n_rows], {}
         bucket_rows = max(BUCKET_ROWS, sum(each.n_rows for each in tables) // BUCKETS_MAX)
         for table in tables:
@@ -76,7 +82,7 @@ class ScanFormerRows:
                 snapshot.close()
         return BucketSums(seed, sums)
 
-    def delete(self, shadow: ScanEngine, held: BucketSums, stale: StaleBuckets) -> Iterator[None]:
+    def delete(self, shadow: TableOwner, held: BucketSums, stale: StaleBuckets) -> Iterator[None]:
         for table_id, sums in held.tables.items():
             table, n_buckets = shadow.tables_to_change()[table_id], len(sums) // 8
             is_stale, hasher = np.ones(n_buckets, np.bool_), RowHasher(table)
