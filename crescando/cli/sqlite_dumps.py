@@ -25,7 +25,7 @@ _VALUE = re.compile(
 )
 
 _COMMIT_BYTES = 8 << 20
-"""A dump commits after about this much input, well below the limit on the size of a transaction."""
+"""A dump commits after about this much input, which bounds the writes that the client buffers."""
 
 
 class SqliteDump:

@@ -18,7 +18,10 @@ TIMED_BYTES_MAX = 256 << 10
 """The time of a longer append depends on its size."""
 
 STUCK_S = 2.0
-"""A single append counts from this time on, and the last ones count for this long."""
+"""`NodeDisk.append_s` reports an unfinished append once it has taken this long.
+
+It also reports the finished ones for only this long, so that an idle disk does not stay slow.
+"""
 
 CHECKPOINT_S = 0.25
 """The delay of an append that a checkpoint in progress explains."""

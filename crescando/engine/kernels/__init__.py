@@ -2,14 +2,17 @@
 
 A function marked ``@kernel`` in module ``x`` is the NumPy version and the specification. Its compiled
 version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
-a direct call always runs the NumPy version. Modules `rows` and `data_rows` are exceptions; see `compiled`.
+a direct call always runs the NumPy version.
+
+Seven compiled modules have no such namesakes: `data_rows`, `decimals`, `documents`, `logarithms`, `rows`,
+`sorting` and `sums`. Callers obtain them from `compiled`, or else use general code outside this package.
 
 Invariants:
 
 - A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
   may therefore switch in a compiled module at any moment, even between two blocks of one scan.
 - Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
-  Except for those of `rows` and `data_rows`, they release the GIL.
+  They release the GIL, except for brief ones such as those of `rows`, `data_rows` and `sorting`.
 """
 
 from __future__ import annotations

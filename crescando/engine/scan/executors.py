@@ -4,7 +4,7 @@ The *route* is direct or the log. A client offers a read to the only replica whe
 (`query.execute.direct`), and `takes_log` and `Chooser.direct` can send it to the log instead.
 
 The *executor* is a lookup by key, a program or a cycle. A program has the lower fixed cost and the faster
-loops. A cycle matches many reads at once, so it runs a *crowd*. It does not share their groups, however, and
+loops. A cycle matches many reads at once, so it runs a *crowd*. It shares the grouping of only some, and
 can be slower than their programs. The time of each deferred cycle is therefore compared with theirs, and
 after a loss its shapes run apart for a while. Refreshes form no crowd, since they share kept results.
 

@@ -47,6 +47,10 @@ class KeyForm(Enum):
 class KeyFilter:
     """A `KeyTest` with its parameters, whose names have a `number`. It is thread-safe.
 
+    In ``orders JOIN (SELECT ...) top ON orders.customer = top.id``, the subquery is the source, and its ids
+    are the keys. The read of ``orders`` is the target. It gains the condition ``customer IN :keys``, or
+    ``customer BETWEEN :low AND :high`` if the keys are too many to send.
+
     Attributes
     ----------
     source, target : plan.Query

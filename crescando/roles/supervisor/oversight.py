@@ -2,6 +2,10 @@
 
 It complains about slow members (`routing.membership` dismisses them), asks a slow leader to hand over, and
 has the replicas compared. The processes of an embedded store share one host, so it needs none of this.
+
+A *poll* is one call of `Oversight.poll`, every ``probe_s`` seconds. It judges the evidence, and chooses the
+processes to *ping*; `pace` times their replies. A *pulse* is a heartbeat that the leader sends unasked. A
+late one causes more pings to the routers, but is no evidence itself.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 POLLS_PER_PING = 3
-"""Storage processes get these pings besides the detector's, with which a periodic stall may be in step."""
+"""Storage processes are pinged at every third poll, since the detector's pings can miss a periodic stall."""
 
 
 class Oversight:

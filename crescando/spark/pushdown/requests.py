@@ -82,6 +82,10 @@ class Offer(Request, frozen=True, tag="offer"):
 
     Attributes
     ----------
+    step : str
+        The question, in the order in which Spark asks them. ``filters``: which of the filters can the store
+        evaluate? ``groups``: can it also compute the `keys` and `aggregates`? Otherwise ``rows``: plan the
+        read of the `columns`, with the `order` and `limit`. The last two repeat the accepted filters.
     is_joined : bool
         Whether the scan's size decides on a broadcast.
     allows_aggregates, allows_reordering : bool
