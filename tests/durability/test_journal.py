@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+from random import Random
 
 import pytest
 
@@ -50,17 +51,30 @@ def test_columns_change_while_a_checkpoint_is_written(tmp_path, monkeypatch, eng
             assert store.table("t").select(where="a = 1").dicts() == [{"a": 1, "b": "y", "k": 5}]
 
 
-def test_logged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path):
-    spec = ClusterSpec(engine="kv", durability=Durability(checkpoint_bytes=15_000, checkpoint_s=3600))
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_logged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path, monkeypatch, engine):
+    are_due, commit = [], DiskJournal.commit
+
+    def recording(journal, took_s):
+        status = commit(journal, took_s)
+        are_due.append(status.is_due)
+        return status
+
+    monkeypatch.setattr(DiskJournal, "commit", recording)
+    spec = ClusterSpec(engine=engine, durability=Durability(checkpoint_bytes=100_000, checkpoint_s=3600))
     with crescando.open(tmp_path, spec=spec, timeout_s=60) as store:
         table = store.create_table("t", like={"k": [1]}, primary_key="k")
-        (folder,) = tmp_path.glob("generation-*/*")
-        load = store.begin_load("t", job="j")
-        receipt = stage(store, load, 0, {"k": list(range(10_000))})
+        # Each load is small enough to be logged, and together they exceed the threshold.
+        loads = [store.begin_load("t", job=str(number)) for number in range(5)]
+        receipts = [
+            stage(store, load, 0, {"k": Random(number).sample(range(1 << 62), 4_000)})
+            for number, load in enumerate(loads)
+        ]
         assert table.count() == 0
-        assert not (folder / "log-000002").exists()
-        load.commit([receipt])
-        until((folder / "log-000002").exists, "a checkpoint begins")
+        assert set(are_due) == {False}
+        for load, receipt in zip(loads, receipts, strict=True):
+            load.commit([receipt])
+        until(lambda: any(are_due), "a checkpoint is due")
 
 
 @pytest.mark.parametrize(("rewritten_mb", "due_s"), [(0, 1.5), (160, 6.5), (10_000, 30.5)])

@@ -12,6 +12,7 @@ import json
 import pkgutil
 import re
 import sys
+import threading
 from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 from pathlib import Path
@@ -376,18 +377,35 @@ def test_every_other_key_of_a_cluster_file_has_its_effect(tmp_path, monkeypatch)
     assert sorted(x for x in effects if effects[x]) == sorted(set(documented_keys()) - TESTED_ELSEWHERE)
 
 
-def test_storage_nodes_divide_the_cores_and_polling_keeps_its_connections(tmp_path, monkeypatch):
+def durable_cluster(folder, storages):
+    file = write_cluster(folder, routers=1, storages=storages, supers=1)
+    return dataclasses.replace(file, data_dir=folder / "data")
+
+
+def test_the_storage_nodes_of_a_host_divide_its_cores(tmp_path, monkeypatch):
+    def helpers():
+        return {each for each in threading.enumerate() if each.name.startswith("crescando-scan-part")}
+
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("crescando.nodes.server.node.usable_cores", lambda: 7)
-    file = dataclasses.replace(
-        write_cluster(tmp_path, routers=1, storages=3, supers=1), data_dir=tmp_path / "data"
-    )
-    dialled, dial = [], SocketTransport.connect
+    monkeypatch.setattr("crescando.nodes.server.node.usable_cores", lambda: 10)
+    before = helpers()
+    with running(durable_cluster(tmp_path, storages=3)):
+        # Each node has three cores: one for its scan thread, and two for helpers.
+        assert len(helpers() - before) == 3 * 2
+
+
+def test_polling_keeps_its_connections(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    file = durable_cluster(tmp_path, storages=1)
+    dialling, dial = [], SocketTransport.connect
+
+    def recording(*arguments):
+        dialling.append(threading.current_thread().name)
+        return dial(*arguments)
+
     with running(file) as nodes, closing(Connections()) as connections:
-        assert [node._team.width for node in nodes if node.me.role == "storage"] == [2, 2, 2]
-        monkeypatch.setattr(SocketTransport, "connect", lambda *x: dialled.append(x[0]) or dial(*x))
+        monkeypatch.setattr(SocketTransport, "connect", recording)
         for _ in range(3):
             health = fetch_health(file, observer_credentials(file.certificates), connections)
             assert all(node.described for node in health.nodes)
-        ((_, transport),) = connections._clients.values()
-        assert dialled.count(transport) == len(nodes)
+        assert dialling.count("crescando-asking") == len(nodes)

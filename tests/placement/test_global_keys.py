@@ -266,10 +266,18 @@ def test_a_load_moves_rows_of_any_types(engine):
         store.sql("ALTER TABLE t SET (partition_key = tenant)")
         rest = {f"c{n}": [value] for n, value in enumerate(values.values())}
         load(store, "t", {"a": ["k"], "b": [Decimal("1.0")], "tenant": ["x"], **rest})
-        (before,) = store.sql("SELECT * FROM t").rows()
-        load(store, "t", {"a": ["k"], "b": [Decimal("1.00")], "tenant": ["y"], **rest}, rule="replace")
+        expected = tuple(values.values())
+        assert store.sql("SELECT * FROM t").rows() == [("k", 1, "x", *expected)]
+        load(
+            store,
+            "t",
+            {"a": ["k"], "b": [Decimal("1.00")], "tenant": ["y"], **rest, "c3": [b"y"]},
+            rule="replace",
+        )
+        replaced = (*expected[:3], b"y", *expected[4:])
+        assert store.sql("SELECT * FROM t").rows() == [("k", 1, "y", *replaced)]
         load(store, "t", {"a": ["k"], "b": [Decimal(1)], "tenant": ["z"]}, write="update")
-        assert store.sql("SELECT * FROM t WHERE c1 + c2[1] > 0").rows() == [("k", 1, "z", *before[3:])]
+        assert store.sql("SELECT * FROM t WHERE c1 + c2[1] > 0").rows() == [("k", 1, "z", *replaced)]
 
 
 @pytest.mark.parametrize("key", ["id", "n"])
