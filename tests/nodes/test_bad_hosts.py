@@ -67,7 +67,7 @@ def test_slow_host_is_set_aside_within_five_seconds(found, cause, host):
     site = found()
     assert site.leader().name == "r1"
     assert site.slow_down(host, SLOW[cause]) < 5
-    assert f"on {host} was set aside" in reports(site)["slow_host"]
+    assert f"on {host} was dismissed" in reports(site)["slow_host"]
     assert cause in reports(site)["slow_host"]
 
 

@@ -98,7 +98,7 @@ class Causes:
                     "wrong_rows", message, f"check its memory and its disk; {self._replacing(node)}"
                 )
             else:
-                message = f"{self._located(node)} was set aside, because its {_SLOW_PARTS[cause]} is slow"
+                message = f"{self._located(node)} was dismissed, because its {_SLOW_PARTS[cause]} is slow"
                 yield Problem("slow_host", message, f"it returns after a probation; {self._replacing(node)}")
         for process, slowness in config.membership.slow().items():
             yield Problem(

@@ -63,7 +63,7 @@ class SuperTiming:
         suspected process has to answer a last probe.
     slow_s : float
         Delay of a node's replies, beyond its usual round trip, or of its disk, from which they count as
-        late. A node that is late far more often than its peers is set aside.
+        late. A node that is late far more often than its peers is dismissed.
     """
 
     suspicion_s: float = 3.0

@@ -135,7 +135,7 @@ class BadHosts(Site):
             return is_led_elsewhere and process not in self.config.storages
 
         if not self.until(is_harmless, limit_s):
-            raise ViolationError(f"liveness: {host} was not set aside")
+            raise ViolationError(f"liveness: {host} was not dismissed")
         return self.network.time.now_s() - began_s
 
     def damage(self, host, kind):
