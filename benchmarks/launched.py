@@ -35,6 +35,13 @@ def _cpu_s(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)
 
 
+def _has_exited(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"Z"
+    except OSError:
+        return True
+
+
 def wait_until_quiet(group: Group, pids: Collection[int]) -> None:
     """Wait until some processes together use less than `QUIET_CORES`."""
 
@@ -160,6 +167,18 @@ class Cluster:
             return is_whole and not (status.failed or status.changes or status.degraded)
 
         self.wait_until(is_healthy, "repair")
+
+    def crash(self) -> None:
+        """Kill the launcher and all nodes, but keep their files."""
+        self.store.close()
+        pids = list(self.pids.values())
+        for pid in pids:  # No node may react to the death of another.
+            os.kill(pid, signal.SIGSTOP)
+        self._group.kill("launcher")
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.wait_until(lambda: all(map(_has_exited, pids)), "exit of the nodes")
 
     def stop(self) -> None:
         """Disconnect and stop all nodes, but keep their files."""

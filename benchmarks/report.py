@@ -56,6 +56,13 @@ def out_path(chosen: Path | None, name: str) -> Path:
     return out
 
 
+def save(chosen: Path | None, name: str, results: object) -> Path:
+    """Write results as JSON, by default to a file of the results folder, and return its path."""
+    out = out_path(chosen, name)
+    out.write_text(json.dumps(results, indent=1), encoding="utf-8")
+    return out
+
+
 def table(told: dict[str, Any]) -> str:
     """Give the outcomes as lines of text, with what is missed below each."""
     lines = [f"{'':4}{'value':>14}  {'ok':4}target"]

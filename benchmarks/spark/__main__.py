@@ -10,13 +10,14 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
 import pyarrow.parquet
 
 from benchmarks.peers.processes import memory_folder
-from benchmarks.report import markdown, progress
+from benchmarks.report import markdown, progress, save
 from benchmarks.spark.parquet_side import Parquet
 from benchmarks.spark.postgres_side import DRIVER, Copy, Jdbc, postgres_unavailable
 from benchmarks.spark.reads import N_KEYS, READS, lookup_table, read_table
@@ -73,6 +74,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.spark", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run one trial")
     parser.add_argument("--rows", type=int, help="the table size (default: 200,000, or 20,000 with --quick)")
+    parser.add_argument("--out", type=Path, help="write the rows of the tables to this JSON file")
     options = parser.parse_args()
     rows = options.rows or (20_000 if options.quick else 200_000)
     if reason := postgres_unavailable():
@@ -92,18 +94,22 @@ def main() -> None:
             side.open()
         seconds = compete(frame, sides, 1 if options.quick else 3)
         progress(f"verified {rows:,} rows with Spark {spark.version}")
-        print(markdown(HEADER, [[name, *cells(rows, trials)] for name, trials in seconds.items()]))
+        transfers = [[name, *cells(rows, trials)] for name, trials in seconds.items()]
+        print(markdown(HEADER, transfers))
         tables = {side.name: side.extract for side in sides if not isinstance(side, Copy)}
         for side in (each for each in sides if type(each) is Jdbc):
             side.prepare_reads()
             tables["PostgreSQL, JDBC catalog"] = side.catalog_table
         n_trials = 1 if options.quick else 5
-        print(f"\n{markdown(('Milliseconds', *READS), read_table(tables, n_trials))}")
+        reads = read_table(tables, n_trials)
+        print(f"\n{markdown(('Milliseconds', *READS), reads)}")
         for side in sides[1:]:
             side.close()
         n_sales = 100_000 if options.quick else 10_000_000
         header = (f"{N_KEYS:,} keys in {n_sales:,} rows", "Milliseconds")
-        print(f"\n{markdown(header, lookup_table(spark, sides[0].target, n_sales, n_trials))}")
+        lookups = lookup_table(spark, sides[0].target, n_sales, n_trials)
+        print(f"\n{markdown(header, lookups)}")
+    save(options.out, "spark.json", {"transfers": transfers, "reads": reads, "lookups": lookups})
 
 
 if __name__ == "__main__":

@@ -124,30 +124,34 @@ class Jdbc(Side):
         return writer.options(**options)
 
 
+def copy_frame(frame: DataFrame, conninfo: str, table: str) -> None:
+    """Send the rows of a frame with ``COPY``, on one connection for each task."""
+
+    def put(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        import psycopg
+
+        options = pyarrow.csv.WriteOptions(include_header=False)
+        n_rows = 0
+        with psycopg.connect(conninfo) as link, link.cursor() as cursor:
+            with cursor.copy(f"copy {table} from stdin (format csv)") as copy:
+                for batch in batches:
+                    text = io.BytesIO()
+                    pyarrow.csv.write_csv(batch, text, options)
+                    copy.write(text.getvalue())
+                    n_rows += batch.num_rows
+            link.commit()
+        yield pa.RecordBatch.from_pydict({"n": [n_rows]})
+
+    frame.coalesce(TASKS).mapInArrow(put, "n bigint").collect()
+
+
 class Copy(Jdbc):
     """What one writes by hand: each task speaks COPY, in CSV that Arrow makes and reads."""
 
     name = "PostgreSQL, `COPY`"
 
     def load(self, frame: DataFrame) -> None:
-        conninfo = self._server.conninfo
-
-        def put(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-            import psycopg
-
-            options = pyarrow.csv.WriteOptions(include_header=False)
-            n_rows = 0
-            with psycopg.connect(conninfo) as link, link.cursor() as cursor:
-                with cursor.copy("copy tickets from stdin (format csv)") as copy:
-                    for batch in batches:
-                        text = io.BytesIO()
-                        pyarrow.csv.write_csv(batch, text, options)
-                        copy.write(text.getvalue())
-                        n_rows += batch.num_rows
-                link.commit()
-            yield pa.RecordBatch.from_pydict({"n": [n_rows]})
-
-        frame.coalesce(TASKS).mapInArrow(put, "n bigint").collect()
+        copy_frame(frame, self._server.conninfo, "tickets")
 
     def extract(self) -> DataFrame:
         from pyspark.sql.pandas.types import to_arrow_schema

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 import crescando
+from benchmarks.report import save
 from benchmarks.reuse import announce
 from benchmarks.web import data
 from benchmarks.web.clients import RESET, VISITS, Clients, mix, reads_by_key
@@ -89,6 +90,7 @@ def main(arguments: list[str] | None = None) -> dict[str, Any]:
     parser.add_argument("--only", nargs="+", choices=list(parts), default=list(parts))
     parser.add_argument("--servers", nargs="+", choices=list(SERVERS), default=list(SERVERS))
     parser.add_argument("--folder", type=Path, help="keep the databases here, and use them again")
+    parser.add_argument("--out", type=Path, help="write the JSON object to this file")
     options = parser.parse_args(arguments)
     announce()
     results = {}
@@ -105,6 +107,7 @@ def main(arguments: list[str] | None = None) -> dict[str, Any]:
             for name in options.servers:
                 found = results[f"{part} {name}"] = asyncio.run(parts[part](name, folder, sample, options))
                 print(part, name, json.dumps(found), flush=True)
+    save(options.out, "web.json", results)
     return results
 
 

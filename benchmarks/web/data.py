@@ -1,32 +1,21 @@
-"""Shuffled copies of the flights, with a key and a counter, in both systems."""
+"""Loads the flights into both systems."""
 
 import sqlite3
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-import numpy as np
-import pyarrow as pa
-
 import crescando
+from benchmarks.flights import copies
 from crescando.demo.flights import Flights
 from crescando.demo.queries import FILTERED
 
 INDEXED = FILTERED[:4]
 
 
-def _copies(flights: Flights, n_rows: int) -> Iterator[pa.Table]:
-    table = pa.table(flights.columns)
-    for first in range(0, n_rows, len(table)):
-        copy = table.take(np.random.default_rng(first).permutation(len(table))[: n_rows - first])
-        ids = np.arange(first, first + len(copy))
-        yield copy.add_column(0, "id", pa.array(ids)).append_column("visits", pa.array(ids * 0))
-
-
 def load_store(path: Path, flights: Flights, n_rows: int) -> None:
     with crescando.open(path, timeout_s=600) as store:
-        table = store.create_table("flights", like=next(_copies(flights, n_rows)), primary_key="id")
-        for copy in _copies(flights, n_rows):
+        table = store.create_table("flights", like=next(copies(flights, n_rows)), primary_key="id")
+        for copy in copies(flights, n_rows):
             table.insert(copy).result()
         store.cluster.checkpoint()
 
@@ -34,7 +23,7 @@ def load_store(path: Path, flights: Flights, n_rows: int) -> None:
 def load_sqlite(path: Path, flights: Flights, n_rows: int) -> None:
     with closing(sqlite3.connect(path)) as peer:
         peer.execute(f"CREATE TABLE flights (id INTEGER PRIMARY KEY, {', '.join(flights.columns)}, visits)")
-        for copy in _copies(flights, n_rows):
+        for copy in copies(flights, n_rows):
             rows = zip(*(each.to_pylist() for each in copy.columns), strict=True)
             peer.executemany(f"INSERT INTO flights VALUES ({', '.join('?' * copy.num_columns)})", rows)
         for column in INDEXED:

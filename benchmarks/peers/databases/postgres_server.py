@@ -40,6 +40,16 @@ SETTINGS = {
     "max_connections": "20",
 }
 
+BULK_SETTINGS = {
+    "shared_buffers": "4GB",
+    "max_wal_size": "16GB",
+    "checkpoint_timeout": "30min",
+    "work_mem": "256MB",
+    "maintenance_work_mem": "1GB",
+    "jit": "off",
+}
+"""A durable server that is tuned for large statements."""
+
 
 def unavailable() -> str:
     """Give "" if a server can run here, else why not."""
@@ -77,6 +87,7 @@ class PostgresServer:
         self._settings = {**settings, "listen_addresses": HOST if port else ""}
         self.conninfo = self._conninfo(self._port)
         self._servers: list[subprocess.Popen[str]] = []
+        self._standbys: list[str] = []
         try:
             user = _user()
             if user is not None:
@@ -139,6 +150,14 @@ class PostgresServer:
         folder = str(self._group.folder / name)
         self._call("pg_basebackup", "-d", self.conninfo, "-D", folder, "-R", "--checkpoint=fast")
         self._serve(name, port)
+        self._standbys.append(name)
+
+    def remove_standby(self) -> None:
+        """Stop the latest standby, and delete its files."""
+        name = self._standbys.pop()
+        _stop(self._servers.pop())
+        self._group.kill(name)
+        shutil.rmtree(self._group.folder / name)
 
     def kill(self) -> None:
         """Send SIGKILL to the postmaster and its children, and keep the data for `restart`."""
@@ -158,13 +177,16 @@ class PostgresServer:
     def close(self) -> None:
         """End the server and remove what it kept; harmless when there is nothing."""
         while self._servers:
-            server = self._servers.pop()
-            if server.poll() is None:
-                # An immediate shutdown; killed at once, it would leave a segment of shared memory behind.
-                server.send_signal(signal.SIGQUIT)
-                with suppress(subprocess.TimeoutExpired):
-                    server.wait(STOP_S)
+            _stop(self._servers.pop())
         self._group.close()
+
+
+def _stop(server: subprocess.Popen[str]) -> None:
+    if server.poll() is None:
+        # An immediate shutdown; killed at once, it would leave a segment of shared memory behind.
+        server.send_signal(signal.SIGQUIT)
+        with suppress(subprocess.TimeoutExpired):
+            server.wait(STOP_S)
 
 
 def program_folder() -> Path | None:

@@ -1,0 +1,1 @@
+"""Large changes of one table, and how long they make another client wait."""
