@@ -23,7 +23,7 @@ import psycopg
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.peers.databases.postgres_server import PostgresServer, program_folder
 from benchmarks.peers.processes import HOST, Group, free_ports
-from benchmarks.report import markdown, progress
+from benchmarks.report import markdown, progress, save
 from benchmarks.reuse import no_reuse_flag
 
 ON_DISK = 1 << 60
@@ -149,8 +149,8 @@ def sysbench_rate(server: Server, script: str, size: Size) -> tuple[float, int]:
     return _number(r"transactions:.*\(([0-9.]+) per", output), int(_number(r"ignored errors: +(\d+)", output))
 
 
-def compare(size: Size) -> str:
-    """Return the table of all rates."""
+def compare(size: Size) -> list[list[str]]:
+    """Return the rows of the table of all rates."""
     with ExitStack() as stack:
         servers = [stack.enter_context(each()) for each in (crescando_server, postgres_server)]
         progress("loading")
@@ -173,18 +173,21 @@ def compare(size: Size) -> str:
             [name, str(n), f"{ours:,.0f}", f"{theirs:,.0f}", f"{ratios[-1]:.2f}", f"{n_ours}; {n_theirs}"]
         )
     rows.append(["Geometric mean", "", "", "", f"{statistics.geometric_mean(ratios):.2f}", ""])
-    return markdown(["Script", "Clients", "crescando", "PostgreSQL", "Ratio", "Failed in each"], rows)
+    return rows
 
 
 def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.oltp", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="use small tables and runs of one second")
-    is_quick = parser.parse_args().quick
+    parser.add_argument("--out", type=Path, help="write the rows of the table to this JSON file")
+    options = parser.parse_args()
     if not (program_folder() and shutil.which("sysbench")):
         parser.error("PostgreSQL and sysbench are required; run apt-get install postgresql sysbench")
     wait_for_kernels()
-    print(compare(Size(1, 1000, 1) if is_quick else Size()))
+    rows = compare(Size(1, 1000, 1) if options.quick else Size())
+    print(markdown(["Script", "Clients", "crescando", "PostgreSQL", "Ratio", "Failed in each"], rows))
+    save(options.out, "oltp.json", rows)
 
 
 if __name__ == "__main__":

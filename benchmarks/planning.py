@@ -18,7 +18,7 @@ import crescando
 from benchmarks.launched import Cluster
 from benchmarks.paper.plan import Plan
 from benchmarks.paper.workloads import create_tickets
-from benchmarks.report import progress
+from benchmarks.report import progress, save
 from benchmarks.tickets.generate import tickets, value_bytes
 from crescando.runtime.interpreter import tune_interpreter
 
@@ -104,11 +104,14 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Print each figure for a nearly empty table, for the whole one, and their difference per gigabyte."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.planning", description=__doc__)
     parser.add_argument("--rows", type=int, default=Plan.use_case_rows)
-    whole, empty = _measure(parser.parse_args(arguments).rows), _measure(100)
+    parser.add_argument("--out", type=Path, help="write the JSON object to this file")
+    options = parser.parse_args(arguments)
+    whole, empty, results = _measure(options.rows), _measure(100), {}
     for name, total in whole.items():
         per_gb = (total - empty[name]) / whole["values, GB"]
-        found = {"fixed": empty[name], "per_gb": per_gb, "total": total}
+        found = results[name] = {"fixed": empty[name], "per_gb": per_gb, "total": total}
         print(f"{name:28}", json.dumps({key: round(value, 2) for key, value in found.items()}))
+    save(options.out, "planning.json", results)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import argparse
 import asyncio
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from statistics import median
 
 from benchmarks.order.event_loop import run
@@ -16,7 +17,7 @@ from benchmarks.order.fleet import ANSWER_S, Fleet
 from benchmarks.order.load import VALUE_BYTES, closed_loop, put
 from benchmarks.peers.base import PEERS, Peer, PeerError, PeerResult
 from benchmarks.peers.trio import WARM_UP_S, Load
-from benchmarks.report import markdown, progress
+from benchmarks.report import markdown, progress, save
 from crescando.runtime.interpreter import tune_interpreter
 
 LOADS = ((1, 1), (1024, 1), (16, 64))
@@ -88,6 +89,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.order", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run one short trial")
     parser.add_argument("--only", nargs="+", choices=[*OURS, *peers], default=[*OURS, *peers])
+    parser.add_argument("--out", type=Path, help="write the rows of the table to this JSON file")
     options = parser.parse_args()
     trials, seconds = (1, 0.2) if options.quick else (3, 1.0)
     tune_interpreter()
@@ -107,6 +109,7 @@ def main() -> int:
                 continue
         progress(" | ".join(rows[-1]))
     print(markdown(HEADER, rows))
+    save(options.out, "order.json", rows)
     return status
 
 
