@@ -58,7 +58,7 @@ CHANGES = {
         "sum(length(flight)) FROM flights",
     ),
 }
-"""None writes a flight of December, so no row lock delays the other client."""
+"""Only the schema change affects the flights of December, so no row lock delays the other client."""
 
 PREPARATION = (
     "CREATE TABLE corrections (id BIGINT PRIMARY KEY, day BIGINT)",
