@@ -41,6 +41,5 @@ def updated(page: str, passages: Sequence[str], results: Mapping[str, Any]) -> s
     """Return a page with the figures of the results in its passages."""
     spans = {span: field for each in passages for span, field in locate(page, each).items()}
     for (start, end), (run, figure) in sorted(spans.items(), reverse=True):
-        if run in results:
-            page = page[:start] + formatted(results[run]["figures"][figure]) + page[end:]
+        page = page[:start] + formatted(results[run]["figures"][figure]) + page[end:]
     return page

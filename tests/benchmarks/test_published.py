@@ -44,7 +44,14 @@ def test_a_page_agrees_with_the_results(name):
 
 
 def test_the_results_come_from_the_listed_commands():
-    assert {name: RUNS[name].command for name in RESULTS} == {x: y["command"] for x, y in RESULTS.items()}
+    assert {name: run.command for name, run in RUNS.items()} == {x: y["command"] for x, y in RESULTS.items()}
+
+
+def test_the_results_come_from_the_versions_that_the_manual_names():
+    settings = [each["setting"] for each in RESULTS.values()]
+    sentence = "version {crescando}, PostgreSQL {postgresql} and DuckDB {duckdb}"
+
+    assert [each for each in settings if sentence.format(**each) not in read("docs/benchmarks.md")] == []
 
 
 def test_each_run_is_quoted():
