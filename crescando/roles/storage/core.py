@@ -485,6 +485,8 @@ class Storage:
                 self._on_maintained(now_s)
             elif budget.n:
                 self._pacer.on_operations(result.took_s, now_s)
+            elif result.pinned.replies or result.pinned.is_behind:
+                self._pacer.on_operations(elapsed_s, now_s)  # A client waits for those pages too.
             self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
             self._pin_reads.on_executed(result.pinned)
             if result.pinned_bytes is not None:

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import TransferChunk
-from crescando.protocol.messages import SizeReply, SizeRequest
+from crescando.engine.scan.bulk.pinned import ScanPinnedRead
+from crescando.protocol.messages import PinReply, PinRequest, SizeReply, SizeRequest
 from crescando.protocol.migration import TransferId
 from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
@@ -23,6 +24,7 @@ from crescando.roles.storage.persistence import Checkpoint, JournalStatus, Persi
 from crescando.routing.control import HaveLoad, LoadId, MessageId, Ready, Sync
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.stage import sent
+from tests.roles.storage.bulk.test_pins import PinDesk, fetch
 from tests.roles.storage.test_core import ALICE, BOB, Desk, insert
 
 PIECE_S, IDLE_S = 0.003, 0.005
@@ -127,6 +129,35 @@ def test_the_share_of_maintenance(interval_s, operations_s, is_repair, low, high
             number, arrival_s = number + 1, arrival_s + interval_s
             desk.deliver(ALICE, number, insert(number))
     assert low < n_ranges * PIECE_S / desk.now_s < high
+
+
+def test_maintenance_pauses_for_a_client_that_fetches_pages(monkeypatch):
+    desk, n_ranges = PinDesk(), 100
+    pin = desk.pin(2)
+    desk.run()
+
+    def weigh(scope, *, may_sample):
+        desk.now_s += PIECE_S
+        return 1, 1
+
+    def look(read, original=ScanPinnedRead.look):
+        desk.now_s += PIECE_S
+        return original(read)
+
+    monkeypatch.setattr(desk.engine, "weigh", weigh)
+    monkeypatch.setattr(ScanPinnedRead, "look", look)
+    desk.core.on_message(BOB, SizeRequest(1, (FULL_RING,) * n_ranges), desk.now_s)
+    desk.core.on_message(ALICE, PinRequest(1, fetch(pin)), desk.now_s)
+    while not sent(output := desk.flush(), SizeReply, to=BOB):
+        assert desk.now_s < 10
+        if sent(output, PinReply, to=ALICE):
+            desk.core.on_message(ALICE, PinRequest(1, fetch(pin)), desk.now_s)
+        elif desk.work:
+            result = desk.work.pop().run(desk.engine, lambda: desk.now_s)
+            desk.core.on_executed(result, desk.now_s)
+        else:
+            desk.now_s = output.wake_at_s
+    assert 0.15 < n_ranges * PIECE_S / desk.now_s < 0.35
 
 
 def test_maintenance_finishes_the_upkeep_that_an_operation_leaves(monkeypatch):
