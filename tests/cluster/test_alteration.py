@@ -15,6 +15,8 @@ from crescando import Check, ColumnDef, DataType, ForeignKey, Identity, TableSch
 from crescando.client.alteration import validation
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import alter_table, drop_tables
+from crescando.client.bulk import part_reader
+from crescando.client.bulk.part_reader import PartReader
 from crescando.client.execution.locks import locked
 from crescando.errors import (
     ConstraintError,
@@ -34,6 +36,7 @@ from crescando.routing.control import CreateTable, DropTable, Redefine
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.scale import full_only, scaled
+from tests.tiny_pages import tiny_pages
 
 SETTINGS = {"ring": {"storages": 3, "replication": 2}, "kv": {"engine": "kv"}}
 
@@ -89,6 +92,28 @@ def added(*columns):
 
 def rows(table):
     return sorted(table.select().rows(), key=repr)
+
+
+def test_a_validation_survives_a_replica_with_another_order(monkeypatch):
+    original, killed = PartReader.pages, []
+
+    def pages(reader):
+        for page in original(reader):
+            yield page
+            if not killed:
+                reader._yielded.digest += 1
+                killed.append(reader._owners[0].node)
+                store.cluster.kill(killed[0])
+
+    with crescando.open(storages=3, replication=3) as store, tiny_pages(100):
+        table = filled(store, "t", {"id": np.arange(3_000), "n": np.arange(3_000) % 2_999}, primary_key="id")
+        monkeypatch.setattr(part_reader, "BUFFER_BYTES", 0)
+        monkeypatch.setattr(PartReader, "pages", pages)
+        with pytest.raises(ConstraintError) as caught:
+            table.add_constraint(Unique("n"))
+
+    assert killed
+    assert caught.value.key == (0,)
 
 
 def test_existing_rows_are_validated(store, monkeypatch):

@@ -7,6 +7,8 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.alteration.turns import QUIET_S, LockTurns
@@ -224,15 +226,26 @@ class SchemaChange:
         return pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
 
     def pages(
-        self, pinned: Pinned, table: str, outputs: Sequence[Expr], where: Expr | str | None = None
+        self,
+        pinned: Pinned,
+        table: str,
+        outputs: Sequence[Expr],
+        where: Expr | str | None = None,
+        *,
+        in_stored_order: bool = False,
     ) -> Iterator[tuple[Column, ...]]:
-        """Yield the values of expressions for the rows of a table, a few megabytes at a time."""
+        """Yield the values of expressions for the rows of a table, a few megabytes at a time.
+
+        The stored order avoids a cache miss for each value. It differs between replicas, so the failure of
+        one can then raise `ReadLostError`.
+        """
         if self.dispatcher.draft is not None:
             self.dispatcher.draft.require_stored(table)
         named = [each.alias(f"c{index}") for index, each in enumerate(outputs)]
         # Other changes complete once they have their lock.
         is_cancellable = self.dispatcher.draft is not None or self._admits_writes
-        for part in pinned.parts(table):
+        for each in pinned.parts(table):
+            part = replace(each, n_strips=1) if in_stored_order else each
             for page in read_pinned(self.dispatcher, pinned.ticket, part, named, where, (), self.left_s):
                 if is_cancellable:
                     current_waits().check()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from dataclasses import replace as with_fields
 from typing import Any
 
 import numpy as np
@@ -25,7 +26,7 @@ from crescando.client.integrity.violations import dangling, duplicate
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Column
-from crescando.errors import ConstraintError
+from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -37,17 +38,24 @@ DUPLICATED = "occurs in more than one row"
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """A table's rows under its new definition `schema`; `stored` is the pinned table that has them."""
+    """A table's rows under its new definition `schema`; `stored` is the pinned table that has them.
+
+    For `in_stored_order`, see `SchemaChange.pages`.
+    """
 
     change: SchemaChange
     pinned: Pinned
     stored: TableSchema
     schema: TableSchema
+    in_stored_order: bool = False
 
     def pages(self, names: Sequence[str]) -> Iterator[tuple[Column, ...]]:
         """Yield the values of columns."""
-        outputs = self._columns(names) or [col(self.stored.columns[0].name)]
-        return self.change.pages(self.pinned, self.stored.name, outputs)
+        return self._read(self._columns(names) or [col(self.stored.columns[0].name)])
+
+    def _read(self, outputs: Sequence[Expr], where: Expr | None = None) -> Iterator[tuple[Column, ...]]:
+        name = self.stored.name
+        return self.change.pages(self.pinned, name, outputs, where, in_stored_order=self.in_stored_order)
 
     def first_with_null(self, names: Sequence[str]) -> str | None:
         """Return the first of some columns that has a NULL. Storage counts them in the live table."""
@@ -108,7 +116,7 @@ class Rows:
         self, key: Sequence[Expr], outputs: Sequence[Expr], *conditions: Expr
     ) -> Iterator[tuple[Column, ...]]:
         where = connect("and", *(each.is_not_null() for each in key), *conditions)
-        return self.change.pages(self.pinned, self.stored.name, outputs, where)
+        return self._read(outputs, where)
 
     def _computed_keys(self, unique: Unique, seed: int) -> Iterator[tuple[list[Column], Hashes]]:
         """Yield the keys that are not exempt, and their hashes."""
@@ -135,6 +143,17 @@ def null_violation(table: TableSchema, column: str) -> ConstraintError:
 
 def verify(rows: Rows, constraint: Constraint, referenced: Rows | None) -> None:
     """Raise `ConstraintError` if a row violates a constraint; a foreign key's table may be missing."""
+    try:
+        _verify(_in_stored_order(rows), constraint, referenced and _in_stored_order(referenced))
+    except ReadLostError:  # A replica has failed. The slower order survives that.
+        _verify(rows, constraint, referenced)
+
+
+def _in_stored_order(rows: Rows) -> Rows:
+    return with_fields(rows, in_stored_order=True)
+
+
+def _verify(rows: Rows, constraint: Constraint, referenced: Rows | None) -> None:
     if row_condition(constraint):
         _verify_check(rows, constraint)
     if isinstance(constraint, Unique):
