@@ -864,7 +864,7 @@ class LoadGoneError(OperationError):
         return f"{reason}; begin the load again, with a longer lease_s if the lease expired"
 
 
-JobDifference = Literal["mode", "columns", "rows", "timestamps", "epoch"]
+JobDifference = Literal["mode", "columns", "rows", "timestamps", "epoch", "unknown"]
 
 
 def job_label(job: str, epoch: int) -> str:
@@ -884,8 +884,9 @@ class JobConflictError(StatementError):
     epoch : int
         The load's epoch, or -1 if it has none.
     difference : str
-        ``"mode"``, ``"columns"`` or ``"rows"``; ``"timestamps"`` if the rows differ only in those; or
-        ``"epoch"`` if the job has committed a later epoch, but never this one.
+        ``"mode"``, ``"columns"`` or ``"rows"``; ``"timestamps"`` if the rows differ only in those;
+        ``"epoch"`` if the job has committed a later epoch, but never this one; or ``"unknown"`` if the store
+        has no record of the epoch's rows.
     """
 
     sqlstate = "55000"
@@ -903,10 +904,13 @@ class JobConflictError(StatementError):
             problem = "is older than an epoch that the job has committed"
         elif self.difference == "mode":
             problem = "has already committed a write in another mode"
+        elif self.difference == "unknown":
+            problem = "counts as committed, but the store has no record with which to compare the rows"
         else:
             problem = f"has already committed a write with other {self.difference}"
-        if self.difference in ("rows", "timestamps"):
-            fix += f"; if this is a rerun, set may_differ to {self.difference!r} to skip it"
+        if self.difference in ("rows", "timestamps", "unknown"):
+            tolerance = "timestamps" if self.difference == "timestamps" else "rows"
+            fix += f"; if this is a rerun, set may_differ to {tolerance!r} to skip it"
         job = job_label(self.job, self.epoch)
         return f"nothing was written to table {self.table!r}, because {job} {problem}: {fix}"
 

@@ -50,7 +50,7 @@ from crescando.spark.streaming import (
     stage_epoch,
 )
 from crescando.spark.types import columns_of, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit_batch, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 
 try:
     from pyspark.sql.datasource import DataSourceStreamArrowWriter
@@ -179,9 +179,7 @@ class Writer(DataSourceArrowWriter):
 
     def commit(self, messages: list[Any]) -> None:
         """Commit the rows of the task attempts that Spark kept."""
-        commit_batch(
-            self.options, LoadTicket.decode(self.ticket), (each and each.staged for each in messages)
-        )
+        commit(self.options, LoadTicket.decode(self.ticket), (each and each.staged for each in messages))
 
     def abort(self, messages: list[Any]) -> None:
         """Abort the load of a failed job."""

@@ -78,10 +78,20 @@ def difference(writes: Sequence[JobWrite], epoch: int, load: Fingerprint) -> Job
     for write in writes:
         if write.epoch == epoch:
             return _between(write.fingerprint, load)
-    was_omitted = any(epoch < x.epoch and (x.previous is None or x.previous < epoch) for x in writes)
-    if was_omitted and all(_between(each.fingerprint, load) for each in writes if each.epoch > epoch):
+    later = [each for each in writes if each.epoch > epoch]
+    if _was_omitted(writes, epoch) and all(_between(each.fingerprint, load) for each in later):
         return "epoch"
     return None
+
+
+def is_recorded(writes: Sequence[JobWrite], epoch: int) -> bool:
+    """Return whether the `writes` of a job show what it did in an epoch, as `difference` requires."""
+    has_rows = any(each.epoch == epoch and each.fingerprint.rows is not None for each in writes)
+    return has_rows or _was_omitted(writes, epoch)
+
+
+def _was_omitted(writes: Sequence[JobWrite], epoch: int) -> bool:
+    return any(epoch < x.epoch and (x.previous is None or x.previous < epoch) for x in writes)
 
 
 def _between(committed: Fingerprint, load: Fingerprint) -> JobDifference | None:

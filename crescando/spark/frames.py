@@ -33,7 +33,7 @@ from crescando.spark.selection import Selection
 from crescando.spark.snapshots import take_snapshot
 from crescando.spark.sources import AnyPartition, source_of
 from crescando.spark.types import numbered, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit_batch, kept_alive, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -88,8 +88,8 @@ def load(
     epoch : int, optional
         An increasing sequence number within ``job``, such as the ``foreachBatch`` batch ID.
     may_differ : str, optional
-        What may differ in a repeat: ``nothing``, ``timestamps`` or ``rows``. By default, this depends on
-        whether the DataFrame uses the time, random values or the store.
+        What may differ in a repeat: ``nothing``, ``timestamps`` or ``rows``. By default, only columns outside
+        the key that derive from the clock, random values or the store may differ.
     confirm_overwrite : str, optional
         Must equal ``table`` when ``write`` is ``overwrite``, unless ``replace_where`` is given.
     replace_where : str, optional
@@ -155,7 +155,7 @@ def load(
                 factories=_factories_to_ship(partition),
             )
             rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
-        return commit_batch(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
+        return commit(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
     except BaseException:
         with suppress(CrescandoError):
             abort(options, ticket)

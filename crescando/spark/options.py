@@ -97,7 +97,7 @@ class WriteOptions:
     replace_where : str or None
         The predicate of the rows that an overwrite replaces, if not all.
     varying_inputs : str or None
-        The result of `reruns.varying_inputs`; None if the frame's plan is not visible.
+        The encoded `reruns.PlanFacts`; None if the frame's plan is not visible.
     """
 
     target: ConnectionInfo

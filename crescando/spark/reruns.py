@@ -1,50 +1,74 @@
-"""Decide how a write may differ from the one that its job has committed, and still be skipped as its repeat.
+"""Find the columns in which the rerun of a job may differ from the write that the job has committed.
 
-A rerun is a new Spark application, in which the same program may produce other rows. Within one application,
-other rows are another write, and the store refuses them, unless a stream replays its last micro-batch.
+A write is skipped as a repeat if it has the same keys, and the same values in every column that does not
+derive from the clock, random values or the store. The load leaves those columns out of its digest. If Spark
+does not expose the plan, all columns are compared.
 """
 
 from __future__ import annotations
 
-import hashlib
-from typing import Any, NamedTuple
+import logging
+from collections.abc import Sequence
+from typing import Any
 
-from crescando.client.bulk.repeats import MayDiffer
-from crescando.spark.files import forget, once, recall
-from crescando.spark.options import WriteOptions
+import msgspec
+
+from crescando.schema import TableSchema
+from crescando.spark.lineage import Origin, Tracer
+
+logger = logging.getLogger(__name__)
 
 QUERY_ID_PROPERTY = "sql.streaming.queryId"
 """The property that holds a stream's query ID, which is stable across restarts from one checkpoint."""
 
-_RUN_ID_PROPERTY = "spark.jobGroup.id"
-_STREAM = "stream "
 
+class PlanFacts(msgspec.Struct, frozen=True):
+    """What the driver knows about the plan of a write. An option carries it to Spark's other processes.
 
-class _Written(NamedTuple):
-    """The epochs of a job that this application has written or skipped, and the stream of the last one."""
+    Attributes
+    ----------
+    origins : tuple of Origin
+        The origin of each column of the frame; empty if they are unknown.
+    planned_ms : int
+        The time at which a stream first planned the micro-batch, which a replay retains; otherwise 0.
+    """
 
-    lowest: int
-    highest: int
-    last: int
-    query: str
-    run: str
+    origins: tuple[Origin, ...] = ()
+    planned_ms: int = 0
+
+    @classmethod
+    def decode(cls, option: str | None) -> PlanFacts:
+        """Restore the result of `varying_inputs`."""
+        return msgspec.json.decode(option, type=cls) if option else cls()
 
 
 def varying_inputs(plan: Any) -> str:
-    """Return whether an analyzed plan reads the ``clock``, and ``data`` that a rerun may find changed.
+    """Return the encoded `PlanFacts` of an analyzed query, or of a command that writes one."""
+    from py4j.protocol import Py4JError  # type: ignore[import-untyped]
 
-    Within ``foreachBatch``, the result ends with the IDs of the stream's query and run.
-    """
+    try:
+        facts = _facts(plan)
+    except (Py4JError, RecursionError) as error:
+        cause = " ".join(str(error).splitlines()[:2])
+        logger.warning(
+            "a rerun of this write must repeat all columns, because its plan is unreadable: %s", cause
+        )
+        facts = PlanFacts()
+    return msgspec.json.encode(facts).decode()
+
+
+def _facts(plan: Any) -> PlanFacts:
     from pyspark import SparkContext
 
-    patterns = SparkContext._jvm.org.apache.spark.sql.catalyst.trees.TreePattern  # type: ignore[union-attr]
-    inputs = ["clock"] if plan.containsPattern(patterns.CURRENT_LIKE()) else []
-    if not plan.deterministic() or _reads_store(plan):
-        inputs.append("data")
     context = SparkContext.getOrCreate()
-    if query := context.getLocalProperty(QUERY_ID_PROPERTY):
-        inputs.append(f"{_STREAM}{query} {context.getLocalProperty(_RUN_ID_PROPERTY)}")
-    return ",".join(inputs)
+    execution = _running_stream(context)
+    stream = None if execution is None else Tracer(context._jvm).trace(execution.analyzedPlan())
+    if stream is not None and plan.nodeName() == "WriteToDataSourceV2":
+        planned_ms = execution.lastExecution().offsetSeqMetadata().batchTimestampMs()
+        return PlanFacts(tuple(stream.origins), planned_ms)
+    while plan.output().isEmpty() and plan.children().size() == 1:
+        plan = plan.children().head()
+    return PlanFacts(tuple(Tracer(context._jvm, stream).trace(plan).origins))
 
 
 class VaryingInputs:
@@ -56,61 +80,30 @@ class VaryingInputs:
     apply = staticmethod(varying_inputs)
 
 
-def _reads_store(plan: Any) -> bool:
-    if plan.nodeName() == "DataSourceV2Relation":
-        return bool(plan.table().name().lower() == "crescando")
-    if plan.nodeName().endswith("MapInArrow"):  # It may be `extract` or `lookup`.
-        return True
-    return any(
-        _reads_store(inputs.apply(index))
-        for inputs in (plan.children(), plan.subqueries())
-        for index in range(inputs.size())
-    )
-
-
-def batch_tolerance(options: WriteOptions, epoch: int) -> MayDiffer:
-    """Return what may differ in a batch write."""
-    if options.may_differ is not None:
-        return options.may_differ
-    written, inputs = _written(options), (options.varying_inputs or "").split(",")
-    is_rerun = written is None or not written.lowest <= epoch <= written.highest
-    query, run = _stream(options)
+def _running_stream(context: Any) -> Any:
+    """Return the ``StreamExecution`` on whose behalf this thread writes, or None."""
+    query = context.getLocalProperty(QUERY_ID_PROPERTY)
     if not query:
-        may_vary = is_rerun and ("data" in inputs or "clock" in inputs)
-    elif written is None:
-        may_vary = epoch > 0  # A new checkpoint under an old job name begins with 0.
+        return None
+    from pyspark.sql import SparkSession
+
+    session: Any = SparkSession.active()
+    streams = session._jsparkSession.sharedState().activeStreamingQueries()
+    return streams.get(context._jvm.java.util.UUID.fromString(query))
+
+
+def varying_columns(table: TableSchema, columns: Sequence[str], origins: Sequence[Origin]) -> tuple[str, ...]:
+    """Return those of a frame's `columns` that a repeat need not reproduce, given their `origins`."""
+    if len(origins) != len(columns):
+        return ()
+    has_key = bool(table.declared_key) and set(table.declared_key) <= set(columns)
+    if has_key or Origin.INPUT in origins:
+        varying = [bool(each & (Origin.SCAN | Origin.VOLATILE)) for each in origins]
     else:
-        may_vary = (written.last, written.query) == (epoch, query) and written.run != run
-    if may_vary:
-        return "rows"
-    return "timestamps" if is_rerun or "clock" in inputs else "nothing"
-
-
-def latest_epoch(options: WriteOptions) -> int | None:
-    """Return the epoch that this application has last recorded for a job."""
-    written = _written(options)
-    return None if written is None else written.last
-
-
-def record_epoch(options: WriteOptions, epoch: int) -> None:
-    """Record a job's epoch for the other processes of this application."""
-    written = _written(options)
-    epochs = [epoch] if written is None else [epoch, written.lowest, written.highest]
-    forget(_key(options))
-    once(_key(options), lambda: _Written(min(epochs), max(epochs), epoch, *_stream(options)))
-
-
-def _written(options: WriteOptions) -> _Written | None:
-    fields = recall(_key(options))
-    return None if fields is None else _Written(*fields)
-
-
-def _stream(options: WriteOptions) -> tuple[str, str]:
-    """Return the IDs of the query and the run that a write belongs to; empty outside a stream."""
-    query, _, run = (options.varying_inputs or "").partition(_STREAM)[2].partition(" ")
-    return query, run
-
-
-def _key(options: WriteOptions) -> str:
-    job = repr((options.target.url, options.table, options.job, options.checkpoint)).encode()
-    return f"job-{hashlib.blake2b(job, digest_size=16).hexdigest()}"
+        # Nothing else identifies the rows, so every column that carries their data stands in for the key.
+        varying = [each == Origin.VOLATILE for each in origins]
+    return tuple(
+        name
+        for name, varies in zip(columns, varying, strict=True)
+        if varies and name not in table.declared_key
+    )

@@ -3,6 +3,11 @@
 A commit is identified by the query ID and the epoch number, which Spark keeps in its checkpoint. Spark passes
 the query ID only to tasks and the epoch number only to the commit call, so the load begins without either and
 receives both when it commits.
+
+The option ``job`` takes the place of the query ID, and its micro-batches are compared like any rerun. A query
+ID is never reused, so without that option a replay is skipped whatever its rows are. It must only be
+distinguished from a new micro-batch with an old number, as after a checkpoint was restored from a backup. The
+fingerprint therefore holds the time at which Spark planned the micro-batch, in place of its second digest.
 """
 
 from __future__ import annotations
@@ -10,14 +15,18 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.bulk.tickets import LoadTicket
+import msgspec
+
+from crescando.catalog.jobs import Fingerprint
+from crescando.client.bulk.repeats import NO_ROWS
+from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.errors import JobConflictError, SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
-from crescando.spark.reruns import QUERY_ID_PROPERTY, latest_epoch, record_epoch
+from crescando.spark.reruns import QUERY_ID_PROPERTY, PlanFacts
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
 
@@ -25,6 +34,9 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
 logger = logging.getLogger(__name__)
+
+_MICRO_BATCH = Fingerprint("micro-batch", columns=0, has_all_columns=True)
+"""The fingerprint of a query without a job, whose options and columns may change before a replay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,27 +91,40 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[EpochPart], epoch: int)
     """
     if not epochs:
         return
-    job = options.job or epochs[0].query
-    if not job:
+    ticket, staged = LoadTicket.decode(epochs[0].ticket), [each.staged for each in epochs]
+    if options.job is not None:
+        commit(options, ticket, staged, job=options.job, epoch=epoch)
+        return
+    if not epochs[0].query:
         raise SpecError("Spark did not report the ID of this streaming query: set the option job")
-    ticket = LoadTicket.decode(epochs[0].ticket)
-    # Spark replays only the last micro-batch, possibly with other rows. A new checkpoint under an old job
-    # name instead repeats epoch 0, and then each following one.
-    is_replay = options.job is None or (epoch > 0 and latest_epoch(options) != epoch - 1)
-    may_differ = options.may_differ or ("rows" if is_replay else "timestamps")
-    staged = [each.staged for each in epochs]
+    ticket = msgspec.structs.replace(ticket, fingerprint=_MICRO_BATCH)
+    stamped = _stamped(staged, PlanFacts.decode(options.varying_inputs).planned_ms)
     try:
-        if commit(options, ticket, staged, job=job, epoch=epoch, may_differ=may_differ).is_repeat:
-            record_epoch(options, epoch)
+        commit(options, ticket, stamped, job=epochs[0].query, epoch=epoch)
     except JobConflictError as error:
-        if options.job is not None:
-            raise
+        # Only the first digest differs, or an earlier release has recorded the write's mode and no time.
+        if error.difference not in ("timestamps", "mode"):
+            raise SpecError(
+                f"nothing was written to table {options.table!r}, because the query has already committed "
+                f"another micro-batch {epoch} or a later one, so its checkpoint was restored or edited: to "
+                "write its micro-batches as new ones, set the option job to an unused name"
+            ) from error
         logger.warning(
-            "micro-batch %d for table %r is skipped, because its query has committed it (difference: %s)",
-            epoch,
-            options.table,
-            error.difference,
+            "micro-batch %d for table %r is skipped, because its query has committed it", epoch, options.table
         )
+
+
+def _stamped(staged: Sequence[TaskResult], planned_ms: int) -> list[TaskResult]:
+    """Return the results with receipts whose second digests add up to `planned_ms`."""
+    if any(each.fault for each in staged):
+        return list(staged)
+    stamped = []
+    for index, result in enumerate(staged):
+        receipt = PartReceipt.decode(result.receipt)
+        complete, _ = receipt.digest or NO_ROWS
+        receipt = msgspec.structs.replace(receipt, stable_digest=(complete, planned_ms if index == 0 else 0))
+        stamped.append(replace(result, receipt=receipt.encode()))
+    return stamped
 
 
 def abort_epoch(options: WriteOptions, epochs: Sequence[EpochPart]) -> None:

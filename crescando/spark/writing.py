@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from crescando.client.bulk.chunks import BUFFER_BYTES, BUFFER_ROWS
-from crescando.client.bulk.repeats import MayDiffer
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
@@ -34,8 +33,8 @@ from crescando.errors import (
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
-from crescando.spark.reruns import batch_tolerance, record_epoch
-from crescando.spark.types import check_write, data_type, resolve, table_schema
+from crescando.spark.reruns import PlanFacts, varying_columns
+from crescando.spark.types import check_write, columns_of, data_type, resolve, table_schema
 from crescando.types import NAMELESS
 
 if TYPE_CHECKING:
@@ -90,7 +89,7 @@ def begin(
                         raise JobConflictError(table.name, options.job, probe.ticket.epoch, "columns")
             table = _add_columns(store, table.name, added, options.timeout_s)
         columns = check_write(frame, table, options.write, options.columns)
-        return store.begin_load(
+        ticket = store.begin_load(
             options.table,
             job=options.job or job or f"{NAMELESS}spark-{uuid.uuid4()}",
             epoch=epoch,
@@ -102,6 +101,11 @@ def begin(
             lease_s=options.lease_s,
             timeout_s=options.timeout_s,
         ).ticket
+    if options.job is None or options.may_differ == "nothing":
+        return ticket
+    origins = PlanFacts.decode(options.varying_inputs).origins
+    varying = varying_columns(table, columns_of(table, frame.fieldNames()), origins)
+    return msgspec.structs.replace(ticket, varying=varying)
 
 
 def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) -> TableSchema:
@@ -231,7 +235,6 @@ def commit(
     *,
     job: str | None = None,
     epoch: int | None = None,
-    may_differ: MayDiffer = "nothing",
 ) -> LoadOutcome:
     """Commit the rows of the given attempts at one log position.
 
@@ -260,18 +263,7 @@ def commit(
             # A DataFrame without partitions is an empty load, which may still overwrite the table.
             with store.stage(ticket, 0, 0) as part:
                 receipts.append(part.finish(options.timeout_s))
-        return load.commit(receipts, options.timeout_s, may_differ=may_differ)
-
-
-def commit_batch(
-    options: WriteOptions, ticket: LoadTicket, staged: Iterable[TaskResult | None]
-) -> LoadOutcome:
-    """Like `commit`, for a batch write, which may be the rerun of a named job."""
-    if options.job is None:
-        return commit(options, ticket, staged)
-    outcome = commit(options, ticket, staged, may_differ=batch_tolerance(options, ticket.epoch))
-    record_epoch(options, ticket.epoch)
-    return outcome
+        return load.commit(receipts, options.timeout_s, may_differ=options.may_differ or "nothing")
 
 
 def abort(options: WriteOptions, ticket: LoadTicket) -> None:

@@ -1,6 +1,5 @@
 """Every way to write a declared table or view applies its options, or refuses them."""
 
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -8,8 +7,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando.errors import JobConflictError
-from crescando.spark import files, load, reruns
-from crescando.spark.options import write_options
+from crescando.spark import load
 from tests.scale import full_only, scaled
 from tests.spark.declared import Declared, clause
 
@@ -165,62 +163,3 @@ def test_another_write_under_a_job_name_is_refused(spark, declare, caplog):
     with pytest.raises(JobConflictError, match="another mode"):
         write(spark.range(1), write="delete")
     assert table.stored() == BEFORE | {7: 1}
-
-
-@full_only
-@pytest.mark.parametrize("route", ["load", "insertInto"])
-@pytest.mark.parametrize("day", ["(SELECT sum(day) FROM {})", "bigint(rand() * 1e15)", "unix_micros(now())"])
-def test_only_a_rerun_may_have_other_rows(spark, declare, route, day):
-    table = declare()
-    options = {**table.options, "job": "nightly"}
-
-    def write(value):
-        frame = spark.sql(f"SELECT 7L AS id, {value.format(table.name)} AS day")
-        load(frame, **options) if route == "load" else APPENDS[route](frame, table.name, options)
-
-    write(day)
-    first = table.stored()
-    with pytest.raises((JobConflictError, PySparkException), match="other rows"):
-        write(day)
-    files.forget(reruns._key(write_options(options)))  # As in a new application.
-    with pytest.raises((JobConflictError, PySparkException), match="other rows"):
-        write("-1L")
-    write(day)
-    assert table.stored() == first
-
-
-def test_no_epoch_of_this_application_is_taken_for_a_rerun(spark, at):
-    options = replace(write_options({**at, "table": "t", "job": "epochs"}), varying_inputs="data")
-    for epoch in (1, 2):
-        reruns.record_epoch(options, epoch)
-    assert [reruns.batch_tolerance(options, epoch) for epoch in (1, 2, 3)] == ["nothing", "nothing", "rows"]
-
-
-@full_only
-@pytest.mark.parametrize("route", ["load", "save"])
-def test_only_a_replayed_micro_batch_may_have_other_rows(spark, declare, tmp_path, route):
-    table, failures = declare(), [RuntimeError("after the commit")]
-    rows(spark, "(7, 9)").write.parquet(str(tmp_path / "in"))
-
-    def process(batch, epoch):
-        options = {**table.options, "job": "stream", "epoch": epoch}
-        if route == "load":
-            load(batch, **options)
-        else:
-            batch.write.save(format="crescando", mode="append", **options)
-        if failures:
-            raise failures.pop()
-
-    def run(checkpoint):
-        stream = spark.readStream.schema("id long").parquet(str(tmp_path / "in"))
-        writer = stream.selectExpr("id", "bigint(rand() * 1e15) AS day").writeStream.foreachBatch(process)
-        query = writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / checkpoint))
-        assert query.awaitTermination(300)
-
-    with pytest.raises(PySparkException, match="after the commit"):
-        run("first")
-    committed = table.stored()
-    run("first")
-    with pytest.raises(PySparkException, match="other rows"):
-        run("second")
-    assert table.stored() == committed

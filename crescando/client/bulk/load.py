@@ -183,7 +183,8 @@ class Load:
         StatementError
             If there are no receipts, two for one partition, or one from another load.
         JobConflictError
-            If the job has committed a different write under this epoch. Nothing is published.
+            If the job has committed a different write under this epoch, or one of which the store no longer
+            has a record. Nothing is published.
         LoadConflictError
             If keys conflict under the rule ``"fail"``. The load ends and nothing is published.
         ConstraintError
@@ -251,22 +252,25 @@ class Load:
             steps = partial(_result_of, self._start(self._validated_steps(commit, ordered)))
         elif counters.are_needed or self._is_large(winners):
             steps = partial(_result_of, self._start(steps()))
-        compared = partial(self._compared_steps, steps, may_differ)
+        compared = partial(self._compared_steps, steps, given, may_differ)
         handle = StepsHandle(self._dispatcher, compared, self._label("commit"))
         # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
         return handle
 
     def _compared_steps(
-        self, commit: Callable[[], Steps[LoadOutcome]], may_differ: MayDiffer
+        self,
+        commit: Callable[[], Steps[LoadOutcome]],
+        receipts: tuple[PartReceipt, ...],
+        may_differ: MayDiffer,
     ) -> Steps[LoadOutcome]:
         """Commit. If the job has already committed the epoch, verify that this load repeats that write."""
         outcome = yield from commit()
-        ticket, fingerprint = self.ticket, self._fingerprint
-        if outcome.is_repeat and fingerprint is not None:
+        ticket = self.ticket
+        if outcome.is_repeat and ticket.fingerprint is not None:
             writes = self._dispatcher.backend.job_writes(ticket.table_id, ticket.job, ticket.epoch)
             yield writes
-            check_repeat(ticket, fingerprint, writes.result(), may_differ)
+            check_repeat(ticket, receipts, writes.result(), may_differ)
             if not ticket.is_committed:  # Otherwise, `begin_load` has reported it.
                 report_skip(ticket)
         return outcome

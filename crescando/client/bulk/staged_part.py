@@ -97,7 +97,7 @@ class StagedPart:
         self._allowance: float = UNCHECKED_BYTES
         self._digests: list[bytes] = []
         self._n_rows = 0
-        self._row_digest = NO_ROWS
+        self._row_digest = self._stable_digest = NO_ROWS
         self._position = -1  # The latest log position of a staged chunk.
         self._receipt: PartReceipt | None = None
         self._supplied: dict[int, int] = {}
@@ -162,9 +162,11 @@ class StagedPart:
     def _add(self, typed: TypedRows, timeout_s: float | None) -> None:
         if self._dispatcher.draft is not None:
             self._require_room(bytes_of_all(typed.columns), timeout_s)
-        borders, digest = self._dispatcher.backend.borders(), self._row_digest
+        borders, digest, stable = self._dispatcher.backend.borders(), self._row_digest, self._stable_digest
         if self.ticket.fingerprint is not None:
             digest = total((digest, digest_rows(self._plan.table, typed)))
+        if self.ticket.varying:
+            stable = total((stable, digest_rows(self._plan.table, typed, self.ticket.varying)))
         if self.ticket.is_committed:
             self._n_rows += typed.n_rows
         elif self._checks is None:
@@ -173,7 +175,7 @@ class StagedPart:
             columns, notes = self._checked(self._checks, typed, timeout_s)
             self._unsent = self._buffer.append(columns, borders, notes)
             self._failure = ""
-        self._row_digest = digest
+        self._row_digest, self._stable_digest = digest, stable
         self._send_nowait()
 
     def _checked(
@@ -255,6 +257,7 @@ class StagedPart:
             None if self._checks is None else tuple(filter(None, self._notes)),
             tuple(self._supplied.items()),
             self._row_digest,
+            self._stable_digest if self.ticket.varying else None,
         )
         return self._receipt
 

@@ -66,6 +66,8 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
         A summary of the mode and columns, by which a repeat is recognised; None for a generated job name.
     replace_where : object or None
         The bound predicate of the rows that the load replaces. `write` is then ``"insert"``.
+    varying : tuple of str
+        The columns that a repeat need not reproduce, as the Spark connector finds them in a frame's plan.
     """
 
     load: LoadId
@@ -83,6 +85,7 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     ignore_nulls: bool = False
     fingerprint: Fingerprint | None = None
     replace_where: ReplaceWhere | None = None
+    varying: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
         """Serialise the ticket to bytes."""
@@ -129,6 +132,8 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
         The id of each identity column in which the rows have keys, with the furthest of them.
     digest : tuple of (int, int), or None
         A digest of the rows, by which a repeat is recognised; None from a worker of an older release.
+    stable_digest : tuple of (int, int), or None
+        The same without the ticket's `varying` columns; None if it has none.
     """
 
     load: LoadId
@@ -141,6 +146,7 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     evidence: tuple[bytes, ...] | None = None
     supplied: tuple[tuple[int, int], ...] = ()
     digest: tuple[int, int] | None = None
+    stable_digest: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
         return f"<receipt of partition {self.partition} of load {self.load}, attempt {self.attempt}>"

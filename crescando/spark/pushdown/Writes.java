@@ -54,6 +54,15 @@ public class Writes extends AbstractFunction1 {
         return target.identifier().isDefined() ? target : null;
     }
 
+    /** Returns whether an operator writes a micro-batch through the connector, with or without a target. */
+    private static boolean isOurSink(LogicalPlan plan) {
+        if (!(plan instanceof WriteToDataSourceV2)) return false;
+        if (!(((WriteToDataSourceV2) plan).batchWrite() instanceof MicroBatchWrite)) return false;
+        Object write = writeOf(plan);
+        return write instanceof PythonStreamingWrite
+            && "crescando".equalsIgnoreCase((String) Internals.get(write, "shortName"));
+    }
+
     /** Returns the options with which an operator that has a target will write. */
     public static Map optionsOf(LogicalPlan plan) { return new HashMap(infoOf(plan).options()); }
 
@@ -77,7 +86,7 @@ public class Writes extends AbstractFunction1 {
         LogicalPlan plan = (LogicalPlan) node;
         if (plan instanceof ReplaceTableAsSelect) checkReplacement((ReplaceTableAsSelect) plan);
         DataSourceV2Relation target = targetOf(plan);
-        if (target == null) return plan.mapChildren(this);
+        if (target == null && !isOurSink(plan)) return plan.mapChildren(this);
         PythonWrite write = withOptions(plan, completeOptions(plan, target));
         if (plan instanceof WriteToDataSourceV2) {
             Object batch = ((WriteToDataSourceV2) plan).batchWrite();
@@ -90,9 +99,11 @@ public class Writes extends AbstractFunction1 {
     private Map completeOptions(LogicalPlan plan, DataSourceV2Relation target) {
         Map given = optionsOf(plan);
         if (insertOptions.get() != null) given.putAll(lowerCase((scala.collection.Map) insertOptions.get()));
-        boolean isNamed = target.identifier().isDefined() || ((V2WriteCommand) plan).table() != target;
+        boolean isNamed = target != null
+            && (target.identifier().isDefined() || ((V2WriteCommand) plan).table() != target);
         Map options = isNamed ? (Map) planner.call("insert", request(target, given)) : given;
-        Object inputs = options.containsKey("job") ? varyingInputs.apply(Frames.analyzed(plan)) : "";
+        boolean mayRepeat = options.containsKey("job") || plan instanceof WriteToDataSourceV2;
+        Object inputs = mayRepeat ? varyingInputs.apply(Frames.analyzed(plan)) : "";
         options.put("crescando.varying_inputs", inputs);
         return options;
     }

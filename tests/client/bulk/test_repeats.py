@@ -4,6 +4,7 @@ import pickle
 from datetime import UTC, date, datetime
 from decimal import Decimal
 
+import msgspec
 import pyarrow as pa
 import pytest
 
@@ -101,6 +102,35 @@ def test_a_rerun_can_declare_what_may_differ(store, caplog):
     assert stored(store) == ROWS
 
 
+def run_varying(store, rows, varying, may_differ="nothing"):
+    with store.begin_load("t", job="nightly", epoch=2) as load:
+        ending = store.resume_load(msgspec.structs.replace(load.ticket, varying=varying))
+        return ending.commit(stage(store, ending, [rows[:1], rows[1:]]), may_differ=may_differ)
+
+
+def test_only_the_varying_columns_may_differ(store):
+    run_varying(store, ROWS, ("note",))
+    renamed = [(key, f"new {key}", seen) for key, _, seen in ROWS]
+    restamped = [(key, note, LATER) for key, note, _ in renamed]
+    assert run_varying(store, renamed, ("note",)).is_repeat
+    assert run_varying(store, restamped, ("note",), "timestamps").is_repeat
+    for rows, varying in [(restamped, ("note",)), (renamed[:2], ("note",)), (renamed, ())]:
+        with pytest.raises(JobConflictError):
+            run_varying(store, rows, varying)
+    assert stored(store) == ROWS
+
+
+def test_a_record_of_all_columns_proves_a_rerun_with_varying_ones(store):
+    """Release 0.7.0 recorded every job in this way."""
+    run(store, ROWS)
+    restamped = [(*row[:2], LATER) for row in ROWS]
+    assert run_varying(store, ROWS, ("note",)).is_repeat
+    assert run_varying(store, restamped, ("seen",)).is_repeat
+    for rows, varying in [(restamped, ("note",)), (restamped[:2], ("seen",))]:
+        with pytest.raises(JobConflictError):
+            run_varying(store, rows, varying)
+
+
 def test_a_rerun_continues_after_a_delete_that_finds_nothing_left(store):
     store.table("t").insert(ROWS).result()
     for is_repeat in (False, True):
@@ -121,11 +151,15 @@ def test_earlier_epochs_are_compared_while_they_are_retained(store, monkeypatch)
     monkeypatch.setattr(jobs, "EPOCHS_MAX", 3)
     for is_repeat in (False, True):
         for epoch in (0, 1, 2, 4):
-            assert run(store, {"id": [epoch]}, epoch=epoch).is_repeat == is_repeat
+            may_differ = "rows" if epoch == 1 else "nothing"
+            assert run(store, {"id": [epoch]}, epoch=epoch, may_differ=may_differ).is_repeat == is_repeat
     assert [each.epoch for each in store.cluster.config().loads.writes] == [0, 2, 4]
     for epoch in (0, 2, 3, 4):
         with pytest.raises(JobConflictError):
             run(store, {"id": [9]}, epoch=epoch)
+    with pytest.raises(JobConflictError, match=r"no record.*may_differ to 'rows'"):
+        run(store, {"id": [9]}, epoch=1)
+    assert store.begin_load("t", job="nightly", epoch=1).commit([]).is_repeat
     monkeypatch.setattr(jobs, "EARLIER_EPOCHS_MAX", 1)
     run(store, {"id": [9]}, job="other", epoch=7)
     assert [each.epoch for each in store.cluster.config().loads.writes] == [2, 4, 7]
