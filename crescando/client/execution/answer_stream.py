@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from msgspec.structs import replace
 
@@ -16,7 +17,7 @@ from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine import paging
-from crescando.errors import ReadCancelledError, ReadLostError
+from crescando.errors import ReadCancelledError, ReadLostError, StatementError
 
 _WHAT = "the next page of the result"
 
@@ -27,6 +28,9 @@ class AnswerStream:
     All pages show one state of the store, whatever is written or committed meanwhile. There is at least one,
     which may be empty. Once a page has raised an error, every later one raises it too, so a stream never
     ends early. Leaving a ``with`` block closes it. Use it in one thread at a time.
+
+    DuckDB, Polars and pyarrow read it as an Arrow C stream. Once one such consumer has taken rows, any other
+    raises `StatementError`, since it would miss them.
 
     Attributes
     ----------
@@ -50,6 +54,11 @@ class AnswerStream:
         self._no_rows = Answer.of(first.position, first.names, first._no_rows())
         self._error: Exception | None = None
         self._is_exhausted = False
+        self._owner: object = None
+        """Identifies the Arrow consumer that has taken rows, and so has the rest to itself."""
+        self._owner_lock = threading.Lock()  # DuckDB scans two exports in two threads.
+        self._batches: list[Any] = []
+        """The unread Arrow batches of the current page, last first."""
 
     @staticmethod
     def of(answer: Answer) -> AnswerStream:
@@ -71,6 +80,25 @@ class AnswerStream:
         return self
 
     def __next__(self) -> Answer:
+        self._check_owner(None)
+        return self._next_page()
+
+    def _check_owner(self, consumer: object) -> None:
+        if self._owner is not None and self._owner is not consumer:
+            raise _taken_by("an Arrow consumer")
+
+    def _take_over(self, consumer: object) -> None:
+        """Reserve the remaining rows for an Arrow consumer, or raise if it would miss some."""
+        with self._owner_lock:
+            self._check_unread(consumer)
+            self._owner = consumer
+
+    def _check_unread(self, consumer: object) -> None:
+        self._check_owner(consumer)
+        if self._is_exhausted and self._owner is None:
+            raise _taken_by("an iteration")
+
+    def _next_page(self) -> Answer:
         if self._error is not None:
             raise self._error.with_traceback(None)
         first, self._first, self._whole = self._first, None, None
@@ -88,7 +116,7 @@ class AnswerStream:
     def _fail(self, error: BaseException) -> None:
         interrupted = ReadLostError("reading the result was interrupted; run the query again")
         self._error = self._error or (error if isinstance(error, Exception) else interrupted)
-        self._first, self._whole, self._rest = None, None, iter(())
+        self._first, self._whole, self._rest, self._batches = None, None, iter(()), []
         release, self._release = self._release, _do_nothing
         release()
 
@@ -110,8 +138,9 @@ class AnswerStream:
             If they do not fit into the memory of this process.
         """
         if (whole := self._whole) is not None:
-            self._first, self._whole, self._rest = None, None, iter(())
+            self._first, self._whole, self._rest, self._is_exhausted = None, None, iter(()), True
             return whole
+        self._check_owner(None)
         try:
             return self._collect()
         except BaseException as error:
@@ -134,17 +163,36 @@ class AnswerStream:
         """Return the remaining rows as a ``pyarrow.RecordBatchReader``, which then owns the stream.
 
         Its types are those of `Answer.to_arrow`, except that ``vardecimal`` values are strings: the scale
-        that would hold them all is unknown until the last page.
+        that would hold them all is unknown until the last page. Closing the reader closes the stream.
         """
-        import pyarrow as pa
+        from crescando.client.data.arrow_reader import BatchReader
 
+        self._check_unread(None)
+        batches = _Batches(self)
+        return BatchReader(self._arrow_schema(), batches, self.close, batches.export)
+
+    def _arrow_schema(self) -> Any:
         from crescando.client.data.arrow_results import record_batches
 
         (empty,) = record_batches(self.names, self._no_rows._columns)
-        return pa.RecordBatchReader.from_batches(empty.schema, _Batches(self, record_batches))
+        return empty.schema
+
+    def __arrow_c_schema__(self) -> object:
+        return self._arrow_schema().__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self.to_arrow_reader().__arrow_c_stream__(requested_schema)
+        import pyarrow as pa
+
+        self._check_unread(None)
+        reader = pa.RecordBatchReader.from_batches(self._arrow_schema(), _Batches(self))
+        return reader.__arrow_c_stream__(requested_schema)
+
+    def __array__(self, *_: object, **__: object) -> NoReturn:
+        """Refuse, since NumPy and pandas would otherwise take each page for one row."""
+        raise TypeError(
+            "a stream yields pages, not rows; use stream.read_all().to_pandas() or .to_numpy(), or convert "
+            "each page"
+        )
 
     @ends_work
     def close(self) -> None:
@@ -166,25 +214,46 @@ def _do_nothing() -> None:
     pass
 
 
-class _Batches:
-    """The Arrow batches of a stream. Unlike a generator, it does not end after an error."""
+def _taken_by(consumer: str) -> StatementError:
+    return StatementError(
+        f"the stream can be read only once, and {consumer} has already taken rows of it; run the query "
+        "again, or use stream.read_all().to_arrow() for a table that can be read repeatedly",
+        sqlstate="24000",
+    )
 
-    def __init__(self, stream: AnswerStream, convert: Callable[..., list[Any]]) -> None:
-        self._stream, self._convert = stream, convert
-        self._waiting: list[Any] = []
+
+class _Batches:
+    """The Arrow batches of a stream for one consumer. Unlike a generator, it does not end after an error."""
+
+    def __init__(self, stream: AnswerStream) -> None:
+        self._stream, self._identity = stream, object()
+
+    def __del__(self) -> None:
+        if self._stream._owner is self._identity:  # No other consumer can read the rest.
+            self._stream.close()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Any:
-        while not self._waiting:
-            page = next(self._stream)
+        from crescando.client.data.arrow_results import record_batches
+
+        stream = self._stream
+        stream._take_over(self._identity)
+        while not stream._batches:
+            page = stream._next_page()
             try:
-                self._waiting = self._convert(page.names, page._columns)[::-1] if len(page) else []
+                stream._batches = record_batches(page.names, page._columns)[::-1] if len(page) else []
             except BaseException as error:
-                self._stream._fail(error)
+                stream._fail(error)
                 raise
-        return self._waiting.pop()
+        return stream._batches.pop()
+
+    def export(self, requested_schema: object) -> object:
+        """Pass the remaining batches on to another consumer."""
+        if self._stream._owner is self._identity:
+            self._stream._owner = None
+        return self._stream.__arrow_c_stream__(requested_schema)
 
 
 class PageHandle:
