@@ -17,7 +17,8 @@ from typing import Any, TypeVar
 
 from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
-from crescando.client.futures.promise import Promise, fail, resolve, then
+from crescando.backend.snapshots import Waiter
+from crescando.client.futures.promise import fail, resolve, then
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
 from crescando.protocol.requests import LoadBegin
@@ -64,7 +65,6 @@ class PausingBackend(ReconnectingBackend):
         self._deferred_starts: dict[Callable[[], None], int] = {}
         """The starts of pins and loads that the pause holds back, with their threads."""
         self._snapshot_read_s = -inf
-        self._held_lease_s = 0.0  # That of the snapshot that the pause holds back.
         super().__init__(make_core, discover, loop, transport, ended)
 
     @property
@@ -82,7 +82,7 @@ class PausingBackend(ReconnectingBackend):
         if not self._is_excused:
             self._is_excused = self._was_excused = True
             self._excused_s = now_s
-            self._begin(self._held_lease_s)
+            self._begin()
             self._pump.schedule_turn()
         elif now_s > self._excused_s + DEFER_S:
             self._start_deferred(lambda _: True)
@@ -102,7 +102,7 @@ class PausingBackend(ReconnectingBackend):
             self._fetch_config(Future(), self._on_config)
             return False
         if self._awaits_changes(self._config):
-            super()._begin(self._held_lease_s)
+            super()._begin()
         elif not self._is_reading_snapshot():
             return True
         self._start_deferred(partial(self._is_midway, self._config))
@@ -125,7 +125,7 @@ class PausingBackend(ReconnectingBackend):
     def wake(self, find_logged: FindLogged, refusal: OperationError | None) -> None:
         """Continue with a new holder; see `FencedClient.resolve`."""
         self._resolve(find_logged, refusal)
-        self._begin(self._held_lease_s)
+        self._begin()
         self._start_deferred(lambda _: True)
         if self._pump.is_running:
             self._search()
@@ -260,18 +260,15 @@ class PausingBackend(ReconnectingBackend):
             self._snapshot_read_s = self._loop.scheduler.now_s()
         super()._request(batch)
 
-    def _begin(self, lease_s: float) -> None:
-        self._held_lease_s = lease_s
+    def _begin(self) -> None:
         if self._closed or not self._is_paused:
-            super()._begin(lease_s)
+            super()._begin()
 
-    def _finish(
-        self, waiters: list[Promise[PinReplicas | None]], lease_s: float, done: Future[PinReplicas | None]
-    ) -> None:
+    def _finish(self, waiters: list[Waiter], done: Future[PinReplicas | None]) -> None:
         if not done.exception() and (pin := done.result()) is not None:
             self._snapshots.append(pin)
             self._snapshot_read_s = self._loop.scheduler.now_s()
-        super()._finish(waiters, lease_s, done)
+        super()._finish(waiters, done)
 
     def _dereference(self, pin: PinReplicas) -> None:
         super()._dereference(pin)

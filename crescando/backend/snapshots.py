@@ -1,7 +1,8 @@
 """Take and release the pins that serve as the snapshots of transactions.
 
 A session has one pin under way at a time. The calls that arrive meanwhile share the next one, which therefore
-still follows everything that happened before each call.
+still follows everything that happened before each call. The pin of a statement that is read in pages is not
+shared, since storage keeps only the columns of that statement.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
+from typing import NamedTuple
 
 from crescando._threads import Future
 from crescando.backend.out_of_band import OutOfBandRequests
@@ -30,31 +32,36 @@ EARLY_S = 0.025
 ROUTED_S = 2.0
 """How long a complete pin waits for the holders to which a routing plug-in sends reads."""
 
-_Waiter = Promise[PinReplicas | None]
+
+class Waiter(NamedTuple):
+    """A call of `take_snapshot`."""
+
+    message: Pin
+    promise: Promise[PinReplicas | None]
 
 
 class SnapshotRequests(OutOfBandRequests):
     """The backend's methods for snapshots; `Backend` specifies them."""
 
-    _waiters: tuple[_Waiter, ...] = ()
-    """The calls that will share the next pin. The loop's lock guards them."""
+    _waiters: tuple[Waiter, ...] = ()
+    """The calls that wait for their pins, oldest first. The loop's lock guards them."""
     _is_pinning = _lacks_snapshots = False
 
-    def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
-        """Pin all tables, together with the other calls that wait."""
-        waiter: _Waiter = Promise()
+    def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
+        """Pin some tables, or all of them together with the other calls that wait."""
+        promise: Promise[PinReplicas | None] = Promise()
         if self._lacks_snapshots:
-            waiter.fulfil(None)
-            return waiter
+            promise.fulfil(None)
+            return promise
         with self._loop.lock:
-            self._waiters += (waiter,)
-        self.hand_over(partial(self._begin, lease_s))
-        return waiter
+            self._waiters += (Waiter(Pin(tables, lease_s, is_transactional=True), promise),)
+        self.hand_over(self._begin)
+        return promise
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin one table, or the rows that a load has staged for it, for a single caller."""
         done: Future[PinReplicas | None] = Future()
-        self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done)
+        self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done, is_paged=True)
         return done
 
     def release_snapshot(self, pin: PinReplicas) -> None:
@@ -62,21 +69,27 @@ class SnapshotRequests(OutOfBandRequests):
         with suppress(ClosedError):
             self._loop.call_threadsafe(partial(self._dereference, pin))
 
-    def _begin(self, lease_s: float) -> None:
+    def _begin(self) -> None:
         with self._loop.lock:
             if self._is_pinning or not self._waiters:
                 return
-            waiters, self._waiters, self._is_pinning = list(self._waiters), (), True
+            first = self._waiters[0]
+            if first.message.tables:
+                waiters, self._waiters = [first], self._waiters[1:]
+            else:
+                waiters = [each for each in self._waiters if not each.message.tables]
+                self._waiters = tuple(each for each in self._waiters if each.message.tables)
+            self._is_pinning = True
         done: Future[PinReplicas | None] = Future()
-        done.add_done_callback(partial(self._finish, waiters, lease_s))
-        self._order_pin(Pin((), lease_s, is_transactional=True), done)
+        done.add_done_callback(partial(self._finish, waiters))
+        self._order_pin(first.message, done, is_paged=False)
 
-    def _order_pin(self, message: Pin, done: Future[PinReplicas | None]) -> None:
+    def _order_pin(self, message: Pin, done: Future[PinReplicas | None], *, is_paged: bool) -> None:
         attempts: list[_Confirmation] = []
 
         def on_numbered(number: int) -> None:
             pin = PinReplicas(PinId(self.core.me, number), message.lease_s, is_transactional=True)
-            attempts.append(_Confirmation(self, pin, done, is_paged=bool(message.tables)))
+            attempts.append(_Confirmation(self, pin, done, is_paged=is_paged))
 
         def on_stable(reply: Completion) -> None:
             if reply.error is None:
@@ -90,7 +103,7 @@ class SnapshotRequests(OutOfBandRequests):
             if not done.done():
                 done.set_exception(error)
 
-    def _finish(self, waiters: list[_Waiter], lease_s: float, done: Future[PinReplicas | None]) -> None:
+    def _finish(self, waiters: list[Waiter], done: Future[PinReplicas | None]) -> None:
         error = done.exception()
         pin = None if error else done.result()
         if pin is not None:
@@ -98,12 +111,12 @@ class SnapshotRequests(OutOfBandRequests):
         elif error is None or isinstance(error, PluginRefusedError):
             self._lacks_snapshots, error = True, None
         self._is_pinning = False
-        self._begin(lease_s)
+        self._begin()
         for waiter in waiters:
             if isinstance(error, Exception):
-                waiter.set_exception(error)
+                waiter.promise.set_exception(error)
             else:
-                waiter.set_result(pin)
+                waiter.promise.set_result(pin)
 
     def _dereference(self, pin: PinReplicas) -> None:
         pin.n_references -= 1

@@ -345,7 +345,9 @@ class SharedCluster(RemoteCluster):
     def _reconnecting_backend(self, ended: Callable[[], None]) -> PausingBackend:
         make_core = partial(self._make_core, FencedClient)
         backend = PausingBackend(make_core, self._discover, self._loop, self._transport, ended, self._paused)
-        if (held := self._participant.held) is not None:
+        participant = self._participant
+        backend.is_guest = lambda: participant.held is None
+        if (held := participant.held) is not None:
             held._sessions.allow_direct_reads(backend)
         return backend
 

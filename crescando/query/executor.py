@@ -595,7 +595,7 @@ class Executor:
         self, dispatcher: Dispatcher, text: Source, params: Params, planned_for: PlannedFor | None
     ) -> StatementHandle:
         def work(run: StatementRun) -> Any:
-            run.duckdb_workers = self._workers.readers
+            run.duckdb_workers, run.may_stream = self._workers.readers, True
             guard = ClientGuard(run.check_query)
             return guard.run(
                 self._retrying, text, run, lambda plan: plan.functions.run(plan.stream_large, run, params)

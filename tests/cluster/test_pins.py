@@ -30,7 +30,7 @@ from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.protocol import pins as pinned_values
 from crescando.protocol.discovery import ProcessState
 from crescando.protocol.pins import HoldingRequest
-from crescando.roles.storage.bulk import pin_worker as pinning
+from crescando.roles.storage.bulk import paged_read
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, with_counters
 
@@ -100,7 +100,7 @@ def test_columns_and_predicates_are_pushed_down() -> None:
 
 def test_a_stand_in_goes_on_where_a_holder_died(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pinned_values, "STRIP_BYTES", 20_000)
-    monkeypatch.setattr(pinning, "PAGE_BYTES", 40_000)
+    monkeypatch.setattr(paged_read, "PAGE_BYTES", 40_000)
     with crescando.open(routers=3, storages=3, replication=2, seed=2) as store:
         filled(store)
         with store.pin("rows") as pinned:

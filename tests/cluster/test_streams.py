@@ -8,6 +8,7 @@ from collections import Counter
 from decimal import Decimal
 from unittest.mock import patch
 
+import duckdb
 import numpy as np
 import pandas as pd
 import pyarrow as pa
@@ -162,7 +163,7 @@ def test_a_replica_with_another_order_fails_the_stream(monkeypatch):
     with filled(storages=2, replication=2) as store:
         stream = store.stream("SELECT * FROM t")
         next(stream)
-        reader = stream._rest._readers[0][1]
+        reader = stream._rest._readers[0]
         reader._yielded.digest += 1
         store.cluster.kill(reader._owners[0].node)
         for _ in range(2):
@@ -173,10 +174,11 @@ def test_a_replica_with_another_order_fails_the_stream(monkeypatch):
 @pytest.mark.parametrize("sql", QUERIES)
 def test_reads_that_evict_each_other_stay_exact(embedded, monkeypatch, sql):
     monkeypatch.setattr(pin_worker, "READS_MAX", 1)
-    first, second = embedded.stream(sql), embedded.stream(sql)
-    pages = [(next(first), next(second)) for _ in range(4)]
-    assert rows_of([*(x for x, _ in pages), *first]) == QUERIES[sql]
-    assert rows_of([*(x for _, x in pages), *second]) == QUERIES[sql]
+    with embedded.pin("t", "kinds") as pinned:
+        first, second = pinned.stream(sql), pinned.stream(sql)
+        pages = [(next(first), next(second)) for _ in range(4)]
+        assert rows_of([*(x for x, _ in pages), *first]) == QUERIES[sql]
+        assert rows_of([*(x for _, x in pages), *second]) == QUERIES[sql]
 
 
 def test_a_join_that_is_compiled_again_repeats_no_row(embedded, monkeypatch):
@@ -252,14 +254,16 @@ def test_a_paused_cursor_frees_its_snapshot_and_keeps_its_rows(store, monkeypatc
     assert rows_of(stream) == Counter(ROWS)
 
 
-def test_a_long_pause_in_a_huge_result_ends_it(embedded, monkeypatch):
-    for name, value in {"PAUSE_S": 0.05, "IDLE_S": 0.3, "READ_AHEAD_BYTES": 10_000}.items():
-        monkeypatch.setattr(snapshot_pages, name, value)
+def test_a_paused_huge_result_keeps_its_snapshot(embedded, monkeypatch):
+    monkeypatch.setattr(snapshot_pages, "PAUSE_S", 0.01)
+    monkeypatch.setattr(snapshot_pages, "READ_AHEAD_BYTES", 10_000)
+    renewals = []
+    monkeypatch.setattr(snapshot_pages, "keep_alive", lambda *given: renewals.append(given))
     stream = embedded.stream("SELECT * FROM t")
-    eventually(lambda: not n_pins(embedded))
+    eventually(lambda: len(renewals) > 10)
     assert not stream._rest._ahead
-    with pytest.raises(ReadLostError, match="no rows were fetched"):
-        list(stream)
+    assert n_pins(embedded) == 1
+    assert rows_of(stream) == Counter(ROWS)
 
 
 def test_a_result_that_does_not_fit_names_the_streaming_call(embedded, monkeypatch):
@@ -386,6 +390,67 @@ def test_the_arrow_schema_does_not_depend_on_the_values(embedded):
     assert table.select(["id", "s"]) == embedded.sql(sql).to_arrow().select(["id", "s"])
     assert list(map(Decimal, table["x"].to_pylist())) == embedded.sql(sql).column("x")
     assert pa.table(embedded.stream(f"{JOIN} WHERE id < 0")).schema.names == ["id", "s", "name"]
+
+
+def test_closing_an_arrow_reader_releases_its_snapshot(embedded):
+    with embedded.arrow_reader("SELECT * FROM t") as reader:
+        reader.read_next_batch()
+        assert n_pins(embedded) == 1
+    eventually(lambda: not n_pins(embedded))
+    with pytest.raises(ReadCancelledError, match="closed"):
+        reader.read_next_batch()
+
+
+@pytest.mark.parametrize(
+    "queries",
+    [
+        ["SELECT * FROM pages LIMIT 1", "SELECT count(*) FROM pages"],
+        ["SELECT count(*) FROM pages", "SELECT count(*) FROM pages"],
+        ["SELECT count(*) FROM pages a JOIN pages b USING (id)"],
+        ["SELECT count(*) FROM (FROM pages UNION ALL FROM pages)"],
+    ],
+)
+def test_duckdb_cannot_scan_a_stream_twice(embedded, queries):
+    with duckdb.connect() as engine:
+        engine.register("pages", embedded.stream("SELECT * FROM t"))
+        engine.sql("DESCRIBE pages").fetchall()
+        for each in queries[:-1]:
+            assert engine.sql(each).fetchall() in ([ROWS[0]], [(N,)])
+        with pytest.raises(duckdb.Error, match="only once"):
+            engine.sql(queries[-1]).fetchall()
+
+
+@pytest.mark.parametrize("method", ["stream", "arrow_reader"])
+@pytest.mark.parametrize("first", [pa.table, list])
+def test_a_later_arrow_consumer_gets_an_error_instead_of_no_rows(embedded, method, first):
+    source = getattr(embedded, method)("SELECT * FROM t")
+    first(source)
+    with pytest.raises(StatementError, match="only once"):
+        pa.table(source)
+
+
+def test_pages_cannot_be_read_after_an_export_has_taken_rows(embedded):
+    stream = embedded.stream("SELECT * FROM t")
+    exported = pa.RecordBatchReader.from_stream(stream)
+    assert len(exported.read_next_batch()) == PAGE
+    for read in next, type(stream).read_all, type(stream).to_arrow_reader:
+        with pytest.raises(StatementError, match="only once"):
+            read(stream)
+    assert len(exported.read_all()) == N - PAGE
+
+
+@pytest.mark.parametrize("method", ["stream", "arrow_reader"])
+def test_an_export_has_the_rows_that_remain(embedded, method):
+    source = getattr(embedded, method)("SELECT * FROM t")
+    assert pa.schema(source).names == ["id", "kind", "s"]
+    next(source)
+    assert pa.table(source)["id"].to_pylist() == list(range(PAGE, N))
+
+
+@pytest.mark.parametrize("method", ["stream", "arrow_reader"])
+def test_pandas_does_not_take_pages_for_rows(embedded, method):
+    with pytest.raises(TypeError, match="not rows"):
+        pd.DataFrame(getattr(embedded, method)("SELECT * FROM t"))
 
 
 def test_pages_can_be_awaited(embedded):

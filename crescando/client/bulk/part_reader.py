@@ -93,6 +93,8 @@ class PartReader:
     ----------
     share_done : float
         An estimate of the share of a stream's rows that has arrived, or 0 if the engine has none.
+    n_bytes : int
+        The size of the pages that have arrived, as widened columns.
     """
 
     def __init__(
@@ -118,11 +120,13 @@ class PartReader:
         self._strip = self._offset = 0
         self._fetched: Future[PinResponse] | None = None
         """The reply to the request for the page at that place."""
+        self._first: tuple[PinnedRows, bool] | None = None
+        """The page that `begin` has received."""
         self._yielded = self._new_tally()
         """The rows of the current sub-range that the caller has received."""
         self._skipped: _Tally | None = None
         """After a new start, those that have arrived again so far."""
-        self.share_done = 0.0
+        self.share_done, self.n_bytes = 0.0, 0
 
     def _new_tally(self) -> _Tally:
         # One replica returns the rows of a table in the same order each time.
@@ -147,14 +151,19 @@ class PartReader:
         )
         self._fetched = self._dispatcher.backend.ask_pinned(self._owners[0], fetch)
 
+    def begin(self) -> None:
+        """Receive the first page. From then on, the replica preserves the rest of the read."""
+        self._first = self._next_reply()
+
     def pages(self) -> Iterator[Answer]:
         """Yield the rows in pages of bounded size. None is empty."""
         held: list[Answer] = []
         n_held_bytes = 0
-        while self._strip < self._part.n_strips:
+        while self._first or self._strip < self._part.n_strips:
             if held or self._is_stream:  # Many pages may be fetched before the caller gets control.
                 guard.check()
-            reply, is_first = self._next_reply()
+            (reply, is_first), self._first = self._first or self._next_reply(), None
+            self.prefetch()
             if is_first:
                 held, n_held_bytes = [], 0
             position = self._ticket.position
@@ -214,7 +223,7 @@ class PartReader:
         is_first = not self._offset
         self._strip, self._offset = reply.strip, reply.offset
         self.share_done = 1.0 if reply.strip >= self._part.n_strips else reply.share_done
-        self.prefetch()
+        self.n_bytes += sum(map(widened_bytes, reply.columns))
         return reply, is_first
 
     def _reply(self, deadline: Deadline) -> PinnedRows | PinFault:

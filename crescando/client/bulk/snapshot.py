@@ -6,7 +6,7 @@ Nothing here blocks or reads a clock. The client core routes the reads and renew
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from crescando.client.execution.dispatcher import Dispatcher
@@ -22,6 +22,9 @@ from crescando.types import Position
 
 LEASE_S = 60.0
 """How long a snapshot lasts without being read."""
+
+LOCAL_LEASE_S = 3_600.0
+"""That of a stream whose rows are in this process. It cannot renew it while a debugger suspends both."""
 
 READ_ONLY = "a pinned snapshot is read-only; change tables through the store instead"
 
@@ -100,9 +103,10 @@ class Snapshot:
                 release_pin(self._dispatcher, pin)
 
 
-def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
+def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps[Snapshot | None]:
     """Pin all tables after the session's earlier operations and all completed writes.
 
+    With `tables`, pin only those, for one statement: storage keeps the columns of the first read in pages.
     Return None if the store cannot serve snapshots, because of a plug-in or the version of its nodes.
 
     Raises
@@ -111,7 +115,8 @@ def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
         If there is no room for it, or some key range has no replica that confirms it.
     """
     dispatcher.home.check_usable()
-    taken = dispatcher.backend.take_snapshot(LEASE_S)
+    lease_s = LOCAL_LEASE_S if tables and dispatcher.has_replica else LEASE_S
+    taken = dispatcher.backend.take_snapshot(lease_s, tuple(sorted({*tables})))
 
     def release(taken: Promise[PinReplicas | None]) -> None:
         if taken.exception() is None and (pin := taken.result()) is not None:

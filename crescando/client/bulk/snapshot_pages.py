@@ -1,15 +1,17 @@
 """The pages of one read of a snapshot, which are fetched as their consumer asks for them.
 
-The snapshot is released after the last page. It can also be lost before that, for example to free memory. So
-if the consumer pauses and few rows are left, a thread reads them ahead: a program that fetches a result of
-moderate size slowly then neither retains a snapshot nor depends on one.
+The snapshot is released after the last page. Storage preserves a read that has begun, even if it needs the
+memory of the snapshot (`roles.storage.bulk.pin_worker`), so all parts begin with the first page.
+A storage process that ends can preserve nothing, and the client therefore reads ahead:
+
+- All that it can, at once, if the snapshot may be lost without warning; see `SnapshotPages.secure`.
+- A moderate rest, in a thread, once the consumer pauses.
 """
 
 from __future__ import annotations
 
 import threading
 import weakref
-from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -22,18 +24,22 @@ from crescando.client.bulk.part_reader import RETRY_S, PartReader, empty_answer,
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.data.room import array_bytes
+from crescando.client.data.spool import MEMORY_BYTES, Spool
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine import guard
 from crescando.engine.statement.ranges import intersect
+from crescando.engine.statement.shape import JoinShape
 from crescando.errors import (
     ClosedError,
     DeadlineError,
     ReadCancelledError,
+    ReadFailedError,
     ReadLostError,
     SnapshotExpiredError,
 )
+from crescando.memory import host_memory
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas, PinTicket
@@ -44,11 +50,8 @@ from crescando.types import FULL_RING, KeyRange, Position, ProcessId
 PAUSE_S = 2.0
 """A consumer that requests no page for this long has paused."""
 
-IDLE_S = 3_600.0
-"""After a pause of this length, the snapshot is released although rows remain."""
-
 READ_AHEAD_BYTES = 384 << 20
-"""The most that is read ahead for each storage process, counted as widened columns."""
+"""The most that is read ahead in a pause for each storage process, counted as widened columns."""
 
 
 class SnapshotPages:
@@ -63,14 +66,14 @@ class SnapshotPages:
         self._ticket = ticket = PinTicket(pin.id, Position(pin.position), (), holders, pin.lease_s)
         parts = parts_of(pin, request)
         self._readers = [
-            (each.key_range, PartReader(dispatcher, ticket, each, request, timeout_s, is_stream=True))
-            for each in parts
+            PartReader(dispatcher, ticket, each, request, timeout_s, is_stream=True) for each in parts
         ]
-        self._pages = _pages_of([reader for _, reader in self._readers], empty_answer(ticket, request.shape))
+        self._pages = _pages_of(self._readers, empty_answer(ticket, request.shape))
         self._n_processes = len({process for each in parts for process in each.owners})
+        self._is_join = isinstance(request.shape, JoinShape)
         self._lock = threading.Lock()
         """Held while a page is fetched."""
-        self._ahead: deque[Answer] = deque()
+        self._ahead = Spool()
         self._error: Exception | None = None
         self._is_ended = self._has_read_ahead = self._is_fetching = False
         self._n_bytes, self._asked_s = 0, time.monotonic()
@@ -79,9 +82,13 @@ class SnapshotPages:
     def __del__(self) -> None:
         self._snapshot.release()
 
-    def close(self, error: Exception | None = None) -> None:
-        """Release the snapshot, and end a fetch that is in progress. Any thread may call this."""
-        self._error = self._error or error or ReadCancelledError("the stream is closed; run the query again")
+    def close(self) -> None:
+        """Release the snapshot and the pages, and end a fetch in progress. Any thread may call this."""
+        self._fail(ReadCancelledError("the stream is closed; run the query again"))
+        self._ahead.close()
+
+    def _fail(self, error: Exception) -> None:
+        self._error = self._error or error
         self._snapshot.release()
 
     def __iter__(self) -> Self:
@@ -101,9 +108,32 @@ class SnapshotPages:
             else:
                 check()
         self._asked_s = time.monotonic()
-        if not self._ahead:
-            raise StopIteration
-        return self._ahead.popleft()
+        if (page := self._ahead.pop()) is not None:
+            return page
+        if self._ahead.is_closed and self._error is not None:
+            raise self._error
+        raise StopIteration
+
+    def secure(self, timeout_s: float) -> None:
+        """After the first page, read the rest now if its snapshot may be lost without warning.
+
+        That is so if another process holds the shared directory, or if the engine cannot stream. It stops
+        at the limits of a result that is read whole: `timeout_s`, and the memory of this process.
+        """
+        can_stream = self._is_join or any(0 < each.share_done < 1 for each in self._readers)
+        if can_stream and not self._dispatcher.backend.is_guest():
+            return
+        deadline, bytes_max = Deadline(timeout_s), host_memory.limit_bytes()
+        while not self._is_ended and deadline.left_s() and self._n_bytes < bytes_max:
+            lacks_file = self._ahead.memory_bytes > MEMORY_BYTES
+            if lacks_file and self._bytes_left() >= POOL.available_bytes():
+                return
+            check = partial(self._check, Deadline(self._timeout_s), guard.GUARD.get())
+            try:
+                with self._lock:
+                    self._fetch(ClientGuard(check), may_spill=True)
+            except ReadFailedError:  # The consumer gets it after the pages that precede it.
+                return
 
     def _check(self, deadline: Deadline, outer: guard.Guard | None) -> None:
         if self._error is not None:
@@ -115,7 +145,7 @@ class SnapshotPages:
             error.applied = "no"
             raise error
 
-    def _fetch(self, checks: ClientGuard) -> None:
+    def _fetch(self, checks: ClientGuard, *, may_spill: bool = False) -> None:
         """Append the next page to `_ahead`, or note the end. The caller holds the lock."""
         if self._error is not None:
             raise self._error
@@ -123,11 +153,11 @@ class SnapshotPages:
         try:
             page = checks.run(next, self._pages, None)
         except SnapshotExpiredError as expired:
-            self.close(_lost(expired.reason))
+            self._fail(_lost(expired.reason))
             assert self._error is not None
             raise self._error from None
         except BaseException as error:  # The generator has ended, but the result has not.
-            self.close(error if isinstance(error, Exception) else _lost("reading it was interrupted"))
+            self._fail(error if isinstance(error, Exception) else _lost("reading it was interrupted"))
             raise
         finally:
             self._is_fetching = False
@@ -136,7 +166,7 @@ class SnapshotPages:
             self._snapshot.release()
         else:
             self._n_bytes += array_bytes(page._pages())
-            self._ahead.append(page)
+            self._ahead.append(page, may_spill=may_spill)
 
     # While the consumer pauses.
 
@@ -148,9 +178,6 @@ class SnapshotPages:
         if self._is_ended or self._error is not None:
             return
         paused_s = 0.0 if self._is_fetching else time.monotonic() - self._asked_s
-        if paused_s >= IDLE_S:
-            self.close(_lost(f"no rows were fetched for {IDLE_S:,.0f} s"))
-            return
         keep_alive(self._dispatcher, self._ticket)
         if paused_s >= PAUSE_S and not self._has_read_ahead and self._bytes_left() <= self._read_ahead_bytes:
             self._has_read_ahead = True
@@ -162,12 +189,9 @@ class SnapshotPages:
         return READ_AHEAD_BYTES * self._n_processes
 
     def _bytes_left(self) -> float:
-        """Estimate the size of the remaining pages; 0 if the engine reports no progress."""
-        widths = [key_range.high - key_range.low + 1 for key_range, _ in self._readers]
-        done = sum(
-            width * reader.share_done for width, (_, reader) in zip(widths, self._readers, strict=True)
-        )
-        return self._n_bytes * (sum(widths) / done - 1) if done else 0.0
+        """Estimate the size of the pages that are yet to be fetched; 0 if the engine reports no progress."""
+        n_bytes = sum(each.n_bytes / each.share_done for each in self._readers if each.share_done)
+        return max(n_bytes - self._n_bytes, 0.0)
 
     def _read_ahead(self) -> None:
         """An error here is raised for the consumer, after the pages that precede it."""
@@ -188,12 +212,13 @@ def _lost(reason: str) -> ReadLostError:
 
 
 def _pages_of(readers: list[PartReader], empty: Answer) -> Iterator[Answer]:
+    for reader in readers:
+        reader.prefetch()
+    for reader in readers:
+        reader.begin()
     is_empty = True
-    for reader, following in pairwise([*readers, None]):
-        assert reader is not None
+    for reader in readers:
         for page in reader.pages():
-            if following is not None and reader.share_done >= 1:
-                following.prefetch()
             is_empty = False
             yield page
     if is_empty:

@@ -348,8 +348,15 @@ class Backend(Protocol):
         """Pin a snapshot of the tables with these catalog ids; done when the pin is stable."""
         ...
 
-    def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
-        """Pin all tables for a transaction; the result is None if the store cannot serve reads of pins."""
+    def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
+        """Pin all tables for a transaction, or some `tables` for one statement that is read in pages.
+
+        The result is None if the store cannot serve reads of pins.
+        """
+        ...
+
+    def is_guest(self) -> bool:
+        """Return whether another process holds its shared directory, and so may end without warning."""
         ...
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:

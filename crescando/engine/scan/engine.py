@@ -11,7 +11,7 @@ Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``ben
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from itertools import chain
 from math import inf
@@ -63,7 +63,7 @@ from crescando.engine.scan.joins.reads import (
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import SampledTable, TableSample
-from crescando.engine.scan.pins import ScanPin, ScanVersion
+from crescando.engine.scan.pins import PagedScanPin, ScanPin, ScanVersion
 from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
 from crescando.engine.scan.programs.binding import Resources, RowSink
 from crescando.engine.scan.programs.buffers import Buffers
@@ -207,6 +207,7 @@ class ScanEngine(OldEngineMethods):
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
         self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot | ScanStoredImage], ...] = ()
+        self._paged_versions: tuple[weakref.ref[ScanVersion], ...] = ()
         self._versions = TableVersions[ScanVersion]()
         self._to_compact: set[int] = set()
         self.untidy: set[int] = set()
@@ -441,6 +442,28 @@ class ScanEngine(OldEngineMethods):
 
         acquire = self._versions.acquire
         return ScanPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
+
+    def pin_paged(self, tables: Sequence[int]) -> PagedScanPin:
+        """Like `pin`, for a single statement that is read in pages."""
+        from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
+
+        versions: dict[int, ScanVersion] = {}
+        for table in (each for each in dict.fromkeys(tables) if each in self._tables):
+            stamp = self._versions.stamps.setdefault(table, [])
+            versions[table] = version = ScanVersion(NarrowedSnapshot(self._tables[table]), stamp)
+            version.n_pins = 1
+        earlier = [x for x in self._paged_versions if (found := x()) is not None and found.n_pins]
+        self._paged_versions = (*earlier, *map(weakref.ref, versions.values()))
+        return PagedScanPin(self, versions)
+
+    def _pinned_versions(self) -> list[ScanVersion]:
+        paged = [version for each in self._paged_versions if (version := each()) is not None]
+        return self._versions.pinned() + paged
+
+    def streamed_bytes(self) -> int:
+        """Return the memory that only streamed pins retain. It counts in ``pinned_bytes``, not ``bytes``."""
+        pins = self._pinned_versions()
+        return self._retained_bytes(pins) - self._retained_bytes(x for x in pins if not x.is_streamed)
 
     def pin_staged(self, load: str, table: TableSchema, columns: Sequence[int], owned: Scope) -> PinnedTables:
         """See `Engine.pin_staged`."""
@@ -720,6 +743,11 @@ class ScanEngine(OldEngineMethods):
         except (StaleShape, JoinRefusedError) as error:
             raise StatementError(str(error)) from None
         return self._programs.begin(known.prepare(self._tables, copies), read, copies, sink)
+
+    def _joined_columns(self, shape: JoinShape) -> Mapping[int, set[int]]:
+        """Return the ids of the columns that a join reads, by table; none if it is not valid."""
+        plan = self._shapes.find(shape, self._tables).plan
+        return plan.stored if isinstance(plan, JoinPlan) else {}
 
     def _begin_floating(self, prepared: PreparedShape, read: Operation) -> tuple[Operation, Execution]:
         """Begin a join on the current state, whose position its result reports."""
@@ -1091,10 +1119,11 @@ class ScanEngine(OldEngineMethods):
         May be called from another thread during execution; the values are then approximate.
         """
         tables = list(self._tables.values())
-        pins = self._versions.pinned()
+        pins = self._pinned_versions()
+        counted = [each for each in pins if not each.is_streamed]
         ranges = [each() for each in self._range_snapshots]
         # A current state has the arrays of its live table, and comparing those would take milliseconds.
-        snapshots = [*pins, *ranges, *self._generations.snapshots, *self._programs.states.retired]
+        snapshots = [*counted, *ranges, *self._generations.snapshots, *self._programs.states.retired]
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),

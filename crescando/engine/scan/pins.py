@@ -5,17 +5,21 @@ paths and are deferred like reads of the live table. `bulk.pinned` reads a pin i
 
 A pinned table consists only of copy-on-write segment snapshots, so later writes, range changes and
 compactions do not affect it.
+
+A pin is *streamed* if it serves a result that is read in pages. What only such pins retain stands in for
+those results, so it counts as the memory of queries, not as stored rows; see `roles.storage.bulk.pin_worker`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import partial
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from crescando.engine.base import Cancelled, Results, StreamingRead
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.plan import ShapePlan
+from crescando.engine.memory import UNRESERVED_BYTES
+from crescando.engine.plan import ShapePlan, columns_of, terms_of
 from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
@@ -25,9 +29,12 @@ from crescando.engine.statement.shape import JoinShape, Operation, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
-from crescando.errors import StatementError
+from crescando.errors import QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
 
 
 class SnapshotReader(Protocol):
@@ -38,6 +45,8 @@ class SnapshotReader(Protocol):
     def _attach(self, version: ScanVersion) -> None: ...
 
     def _begin_join(self, read: Operation, sink: RowSink) -> Execution: ...
+
+    def _joined_columns(self, shape: JoinShape) -> Mapping[int, Set[int]]: ...
 
     def execute(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
         """Execute reads."""
@@ -55,10 +64,18 @@ class SnapshotReader(Protocol):
 class ScanVersion(TableVersion):
     """A version of a table, with its snapshot and the engine that reads it once they are needed."""
 
-    def __init__(self, live: ScanTable, stamp: list[int]) -> None:
-        self.schema, self.stamp = live.schema, stamp
-        self._source: ScanTable | TableSnapshot = live
+    n_streamed = 0
+    """How many of its pins are streamed."""
+
+    def __init__(self, source: ScanTable | TableSnapshot, stamp: list[int]) -> None:
+        self.schema = (source if isinstance(source, ScanTable) else source.table).schema
+        self._source, self.stamp = source, stamp
         self.reader: SnapshotReader | None = None
+
+    @property
+    def is_streamed(self) -> bool:
+        """Whether all its pins are streamed."""
+        return self.n_streamed == self.n_pins
 
     def freeze(self) -> None:
         if isinstance(self._source, ScanTable):
@@ -102,7 +119,10 @@ class PinSource(Protocol):
     """What a pin uses of the engine that created it."""
 
     _evaluator: Evaluator
+    _generations: Generations
     _versions: TableVersions[ScanVersion]
+
+    def _retained_bytes(self, snapshots: Iterable[ScanVersion]) -> int: ...
 
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception: ...
 
@@ -116,6 +136,34 @@ class ScanPin:
         self._engine, self._versions = engine, versions
         self._join_reader: SnapshotReader | None = None
         self.schemas: tuple[TableSchema, ...] = tuple([each.schema for each in versions.values()])
+        self._is_streamed = False
+
+    def begin_streaming(self) -> None:
+        """See `StreamedTables.begin_streaming`."""
+        self._is_streamed = True
+        for version in self._versions.values():
+            version.n_streamed += 1
+
+    def retained_bytes(self) -> int:
+        """See `StreamedTables.retained_bytes`."""
+        return self._engine._retained_bytes(self._versions.values())
+
+    def available_bytes(self) -> int:
+        """See `StreamedTables.available_bytes`."""
+        return self._engine._generations.pool.available_bytes()
+
+    def is_out_of_memory(self) -> bool:
+        """See `StreamedTables.is_out_of_memory`."""
+        if self.available_bytes() >= 0:
+            return False
+        reservation = self._engine._generations.pool.reservation()
+        try:
+            reservation.claim(UNRESERVED_BYTES, may_wait=False)
+        except QueryMemoryError:
+            return True
+        finally:
+            reservation.release()
+        return False
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of some key ranges."""
@@ -213,7 +261,64 @@ class ScanPin:
         # A closure that refers to itself would retain the snapshots until garbage collection.
         if _stop(reader, partial(self._release, reader, versions)):
             for table, version in versions.items():
+                version.n_streamed -= self._is_streamed
                 self._engine._versions.release(table, version)
+
+
+class PagedScanPin(ScanPin):
+    """The pin of one statement that is read in pages. It is streamed, and shares no version with other pins.
+
+    Its first read in pages determines the columns that it keeps. A later read that needs others is rejected.
+    """
+
+    def __init__(self, engine: PinSource, versions: dict[int, ScanVersion]) -> None:
+        super().__init__(engine, versions)
+        self._is_narrowed = False
+        self.begin_streaming()
+
+    def read(
+        self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
+    ) -> StreamingRead:
+        """Validate and start a read of one key range."""
+        if not self._is_narrowed:
+            self._narrow(self._columns_of(shape))
+        elif not self._can_read(shape):
+            raise StatementError("the pin has kept only the columns of its first read")
+        return super().read(shape, parameters, key_range, n_strips)
+
+    def _execute(
+        self, reads: Sequence[DataEntry], cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
+        readable = [each for each in reads if self._can_read(each.shape)]
+        results = super()._execute(readable, cancelled, defers=defers)
+        if others := [each for each in reads if not self._can_read(each.shape)]:
+            results += self._engine._new_reader().execute(others, cancelled)  # It has no tables.
+        return results
+
+    def _snapshot(self, table: int) -> NarrowedSnapshot:
+        return cast("NarrowedSnapshot", self._versions[table].snapshot)
+
+    def _columns_of(self, shape: Shape) -> Mapping[int, Set[int]]:
+        """Return the ids of the columns that a statement reads, by table."""
+        if isinstance(shape, JoinShape):
+            return self._reader_of_joins([shape])._joined_columns(shape)
+        return {shape.table: frozenset[int]().union(*map(columns_of, terms_of(shape)))}
+
+    def _can_read(self, shape: Shape) -> bool:
+        if not self._is_narrowed:
+            return True
+        used = self._columns_of(shape)
+        return all(self._snapshot(x).dropped.isdisjoint(used[x]) for x in used.keys() & self._versions.keys())
+
+    def _narrow(self, columns: Mapping[int, Set[int]]) -> None:
+        self._is_narrowed = True
+        for table, version in self._versions.items():
+            self._snapshot(table).narrow(columns.get(table, frozenset()))
+            # A reader's programs have cached all columns.
+            if version.reader is not None and not version.reader.deferred():
+                version.reader = None
+        if self._join_reader is not None and not self._join_reader.deferred():
+            self._join_reader = None
 
 
 def _by_table(reads: Sequence[DataEntry]) -> dict[int, list[DataEntry]]:

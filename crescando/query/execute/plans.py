@@ -140,9 +140,10 @@ class SqlPlan:
         return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
 
     def stream(self, run: StatementRun, params: Any) -> AnswerStream:
-        """Execute a query and return the pages of its result."""
+        """Execute a query and return the pages of its result, which the statement itself consumes."""
         from crescando.client.execution.answer_stream import AnswerStream
 
+        run.may_stream = False
         try:
             return AnswerStream.of((self.capped or self).run(run, params))
         except LargeResultError:

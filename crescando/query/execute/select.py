@@ -241,8 +241,11 @@ class TableQuery(RequestPlan):
         request, finish = self.bind(params)
         if self._groups is not None:
             return stream_groups(run, self.schemas, request, finish)
-        stream = open_stream(run, self.catalog, self.schemas, lambda _: request, lambda: [request])
-        return finished(stream, finish, needs_all=self._needs_all_rows)
+        needs_all = self._needs_all_rows
+        stream = open_stream(
+            run, self.catalog, self.schemas, lambda _: request, lambda: [request], needs_all=needs_all
+        )
+        return finished(stream, finish, needs_all=needs_all)
 
     def direct_reads(self, dispatcher: Dispatcher, params: Params) -> DirectReads:
         request, finish = self.bind(params)

@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 
 _WHAT = "the statement"
 
+_SECURING_SHARE = 0.8
+"""The part of a statement's remaining time in which it may read its result ahead."""
+
 _DECLINED = (
     StatementError,
     SchemaChanged,
@@ -54,13 +57,17 @@ def open_stream(
     schemas: Sequence[TableSchema],
     make_request: Callable[[Snapshot], Request],
     inputs: Callable[[], Sequence[Request]],
+    *,
+    needs_all: bool,
+    assumed: Sequence[int] = (),
 ) -> AnswerStream | None:
     """Return the pages of a read of `schemas`, or None to leave it and its errors to an ordinary read.
 
-    A transaction validates the reads in `inputs`, which must depend on all that the result depends on.
+    A transaction validates the reads in `inputs`, which must depend on all that the result depends on. The
+    caller reads all pages at once if it `needs_all`. The read checks the definitions of the `assumed` tables.
     """
     try:
-        snapshot, validator = _snapshot_for(run, schemas)
+        snapshot, validator = _snapshot_for(run, schemas, [*(each.id for each in schemas), *assumed])
     except SnapshotExpiredError:
         return None
     if snapshot is None:
@@ -70,6 +77,8 @@ def open_stream(
         first = next(pages)
         if validator is not None:
             validator.record_reads(snapshot, inputs())
+        if run.may_stream and not needs_all:
+            pages.secure(_SECURING_SHARE * run.left_s)
         return AnswerStream(first, pages, pages.close)
     except BaseException as error:
         snapshot.release()
@@ -113,9 +122,12 @@ def stream_groups(
 
 
 def _snapshot_for(
-    run: StatementRun, schemas: Sequence[TableSchema]
+    run: StatementRun, schemas: Sequence[TableSchema], pinned: Sequence[int] = ()
 ) -> tuple[Snapshot | None, TransactionDispatcher | None]:
-    """Return a snapshot for the caller to release, if any, and the transaction that validates it."""
+    """Return a snapshot for the caller to release, if any, and the transaction that validates it.
+
+    A new snapshot has only the `pinned` tables, if they are given; see `take_snapshot`.
+    """
     dispatcher, validator = run.dispatcher, None
     own = dispatcher.snapshot if isinstance(dispatcher, PinnedDispatcher) else None
     if dispatcher.is_transaction:
@@ -125,7 +137,10 @@ def _snapshot_for(
         own, validator = basis[0], transaction if basis[1] else None
     if own is not None:
         return own.shared(dispatcher), validator
-    return wait(take_snapshot(dispatcher.home), run.left_s, what=_WHAT), validator
+    try:
+        return wait(take_snapshot(dispatcher.home, pinned), run.left_s, what=_WHAT), validator
+    except (StatementError, SchemaChanged, RefusedError):  # One of the tables has been dropped.
+        return None, None
 
 
 def finished(stream: AnswerStream | None, finish: Finish[Answer], *, needs_all: bool) -> AnswerStream | None:

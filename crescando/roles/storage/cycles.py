@@ -229,7 +229,7 @@ class CycleWork:
                 statistics = engine.statistics()
             n_bytes, pinned_bytes = (
                 statistics["bytes"] + transferred.n_bytes + feeds.n_bytes,
-                statistics["pinned_bytes"],
+                statistics["pinned_bytes"] - self.pins.worker.streamed_bytes(engine),
             )
         return CycleResult(
             tuple(results),
@@ -262,7 +262,7 @@ class CycleResult:
     n_bytes : int
         The memory of the engine, incoming transfers and change logs, if measured.
     pinned_bytes : int or None
-        The part that only pins retain; None if memory was not measured.
+        The part that only pins retain, which excludes streamed ones; None if memory was not measured.
     deferred : sequence of DeferredScan
         The engine's scans, if the cycle may have added reads to them.
     needs_upkeep : bool

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from crescando.client.bulk.snapshot import Snapshot
@@ -59,8 +61,10 @@ def stream_join(
             _try_conditions(reader, request, run)
         return request
 
-    stream = open_stream(run, catalog, schemas, make_request, lambda: inputs_of(template, values))
-    stream = finished(stream, finish, needs_all=template.needs_all_rows)
+    inputs, needs_all = partial(inputs_of, template, values), template.needs_all_rows
+    assumed = [table for table, _ in plan.shape.assumed]
+    stream = open_stream(run, catalog, schemas, make_request, inputs, needs_all=needs_all, assumed=assumed)
+    stream = finished(stream, finish, needs_all=needs_all)
     if stream is not None and (warnings := statistics.copies.warnings(plan, remote)):
         return stream.mapped(lambda page: with_warnings(page, warnings))
     return stream

@@ -5,7 +5,15 @@ Invariants:
 - A pin is taken between two operations, at its log position.
 - Reads advance in steps after a cycle's operations, within a time budget, so that the process keeps serving.
 - The pins of transactions are evicted, oldest first, before they cause another pin or a write to be refused.
+- A *streamed* pin, which is that of a transaction or statement whose result is read in pages, causes no
+  refusal: what it retains counts as the memory of a query, as its whole result would.
+- Where another pin would be evicted, a streamed one keeps the smaller of its snapshot and its remaining
+  pages. A result is lost only if the process is out of memory.
 - Only the scan thread changes this state.
+
+For example, a cursor has 30 MB left to fetch, and the process is at its watermark. An update makes the pin
+retain 5 MB, and it stays. Further updates raise that to 40 MB, so the worker computes the 30 MB of pages and
+releases the snapshot. Fetches then return those pages, and only new reads find that the pin has ended.
 """
 
 from __future__ import annotations
@@ -14,33 +22,19 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from crescando.catalog.hidden import without_hidden_columns
-from crescando.engine.base import (
-    Cancelled,
-    CapabilityError,
-    DeferredScan,
-    Engine,
-    PinnedRead,
-    PinnedTables,
-    ReadFault,
-    RestartedError,
-    Results,
-    StreamingRead,
-    Strips,
-)
+from crescando.engine.base import Cancelled, CapabilityError, DeferredScan, Engine, PinnedTables, Results
+from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.statement.operations import DataEntry, Entry, last_position
 from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.errors import StatementError
-from crescando.protocol.narrowing import narrowed
-from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
+from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.roles.storage.bulk.paged_read import RESTARTED, PagedRead
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
-
-PAGE_BYTES = 4 << 20
-"""Approximate size of one reply."""
 
 READS_MAX = 64
 """Number of reads whose matches are cached between pages. An evicted read scans again."""
@@ -48,13 +42,44 @@ READS_MAX = 64
 TURNS_MAX = READS_MAX // 2
 """Number of fetches that take turns. The others wait, so that fetches do not evict each other's reads."""
 
+MARGIN_BYTES = 32 << 20
+"""The remaining pages of a streamed pin may use this much of the memory that queries leave to writes."""
+
+_PROBED_SHARE = 1 / 8
+"""Pages are computed up to this share of what a pin retains, whatever the estimate of the rest. That is far
+too high if a filter matches only the first rows."""
+
+
+class StreamedTables(PinnedTables, Protocol):
+    """The pins of an engine that has ``pin_paged`` and ``streamed_bytes``; see `engine.scan.pins`."""
+
+    def begin_streaming(self) -> None:
+        """Stop counting what it retains as stored rows. A pin from ``pin_paged`` never did."""
+        ...
+
+    def retained_bytes(self) -> int:
+        """Return the memory that it holds and the live tables do not use. Other pins may hold it too."""
+        ...
+
+    def available_bytes(self) -> int:
+        """Return the memory that a large query could use now, which may be negative."""
+        ...
+
+    def is_out_of_memory(self) -> bool:
+        """Return whether the process would refuse even a small query."""
+        ...
+
+    def deferred(self) -> Sequence[DeferredScan]:
+        """Return the scans of its ordinary reads."""
+        ...
+
 
 @dataclass(frozen=True, slots=True)
 class TakePin:
     """Pin tables at log position `at`, where this process owns the ranges `owned`.
 
     The pin is refused if existing pins already retain more than `bytes_max`. With `staged`, a load's id,
-    table and column ids, it has the rows of that load instead.
+    table and column ids, it has the rows of that load instead. If it `is_paged`, it serves one statement.
     """
 
     pin: PinId
@@ -64,6 +89,7 @@ class TakePin:
     bytes_max: int
     is_transactional: bool = False
     staged: tuple[str, TableSchema, tuple[int, ...]] | None = None
+    is_paged: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +113,8 @@ class PinResult:
         Whether work remains for another cycle.
     n_bytes : int
         The memory of the fetches in progress.
+    detached : tuple of (PinId, str)
+        The pins that have released their snapshots but still have pages to return, with the reason.
     results, deferred, cpu_s
         The results of ordinary reads, the scans to which the long ones were deferred, and their CPU time.
     """
@@ -98,6 +126,7 @@ class PinResult:
     results: Sequence[Results] = ()
     deferred: Sequence[DeferredScan] = ()
     cpu_s: float = 0.0
+    detached: tuple[tuple[PinId, str], ...] = ()
 
 
 _EMPTY_RESULT = PinResult()
@@ -113,8 +142,29 @@ class _ReadKey(NamedTuple):
     n_strips: int
 
 
-def _narrowed(page: Strips | ReadFault) -> Strips | ReadFault:
-    return page._replace(columns=tuple(map(narrowed, page.columns))) if isinstance(page, Strips) else page
+class _Excess(NamedTuple):
+    """The memory that a streamed pin retains beyond a limit, and the reason to give if it is released."""
+
+    n_bytes: int
+    reason: str
+
+
+def _is_worth_draining(reads: Sequence[PagedRead], retained_bytes: int, room: int) -> bool:
+    """Return whether the remaining pages of some reads may fit, and be smaller than their snapshot."""
+    if room <= 0 or any(each.has_lost_place for each in reads):
+        return False
+    ahead_bytes = sum(each.ahead_bytes for each in reads)
+    if ahead_bytes < _PROBED_SHARE * retained_bytes:
+        return True
+    missing_bytes = sum(each.missing_bytes for each in reads)
+    return missing_bytes <= room and ahead_bytes + missing_bytes <= retained_bytes
+
+
+def _released(n_bytes: int, setting: str) -> str:
+    return (
+        f"it was released to free memory, since snapshots retained {n_bytes:,} bytes of changed rows "
+        f"({setting})"
+    )
 
 
 class PinWorker:
@@ -125,8 +175,13 @@ class PinWorker:
         self._by_position: dict[int, PinnedTables] = {}
         self._positions: dict[PinId, int] = {}
         self._evictable: dict[PinId, None] = {}
-        """The pins of transactions, oldest first."""
-        self._reads: OrderedDict[_ReadKey, PinnedRead] = OrderedDict()
+        """The pins of transactions that are not streamed, oldest first."""
+        self._streamed: dict[PinId, StreamedTables] = {}
+        self._paged: set[PinId] = set()
+        self._draining: dict[PinId, _Excess] = {}
+        """The streamed pins whose remaining pages are to replace their snapshots."""
+        self._detached: list[tuple[PinId, str]] = []
+        self._reads: OrderedDict[_ReadKey, PagedRead] = OrderedDict()
         self._jobs: deque[FetchJob] = deque()
         self._taken: list[tuple[PinId, PinHolding | PinFault]] = []
         self._owed_s = 0.0
@@ -144,13 +199,21 @@ class PinWorker:
             )
             self._taken.append((step.pin, PinFault("over", reason)))
             return
+        # Looked up on the class, since the adapter of a plug-in forwards any attribute.
+        is_paged = step.is_paged and hasattr(type(engine), "pin_paged")
         try:
-            pin = engine.pin_staged(*step.staged, step.owned) if step.staged else engine.pin(step.tables)
+            if step.staged:
+                pin = engine.pin_staged(*step.staged, step.owned)
+            else:
+                pin = cast("Any", engine).pin_paged(step.tables) if is_paged else engine.pin(step.tables)
         except CapabilityError as refusal:
             self._taken.append((step.pin, PinFault("over", str(refusal))))
             return
         self._pins[step.pin], self._by_position[step.at], self._positions[step.pin] = pin, pin, step.at
-        if step.is_transactional and step.staged is None:
+        if is_paged:
+            self._streamed[step.pin] = cast("StreamedTables", pin)
+            self._paged.add(step.pin)
+        elif step.is_transactional and step.staged is None:
             self._evictable[step.pin] = None
         weighed = () if step.is_transactional else pin.schemas
         sizes = [[pin.weigh(schema.id, (key_range,)) for key_range in step.owned] for schema in weighed]
@@ -166,25 +229,64 @@ class PinWorker:
 
     # Work after a cycle's operations.
 
+    def streamed_bytes(self, engine: Engine) -> int:
+        """Return the memory that only streamed pins retain."""
+        return int(cast("Any", engine).streamed_bytes()) if self._streamed else 0
+
     def limit(self, engine: Engine, bytes_max: int, total_max: float = inf) -> int:
-        """Evict the pins of transactions while pins retain too much memory; return how much they retain.
+        """Evict pins of transactions while pins retain too much; return what those not streamed retain.
 
         That is more than `bytes_max`, or any if the engine as a whole uses more than `total_max`.
         """
         while True:
-            statistics = engine.statistics()
-            n_bytes = statistics["pinned_bytes"]
+            statistics, streamed_bytes = engine.statistics(), self.streamed_bytes(engine)
+            n_bytes = statistics["pinned_bytes"] - streamed_bytes
             if not self._evictable or not (
                 n_bytes > bytes_max or (n_bytes and statistics["bytes"] > total_max)
             ):
-                return n_bytes
-            reason = (
-                f"it was released to free memory, since snapshots retained {n_bytes:,} bytes of changed rows "
-                f"(storage.{'pinned_bytes' if n_bytes > bytes_max else 'memory_bytes'})"
-            )
+                break
+            setting = "storage.pinned_bytes" if n_bytes > bytes_max else "storage.memory_bytes"
             for pin in list(self._evictable)[: 1 + len(self._evictable) // 4]:
-                self.end(pin)
-                self._taken.append((pin, PinFault("over", reason)))
+                self._evict(pin, _released(n_bytes, setting))
+        if streamed_bytes and statistics["pinned_bytes"] > bytes_max:
+            self._limit_streams("storage.pinned_bytes")
+        elif streamed_bytes and statistics["bytes"] + streamed_bytes > total_max:
+            self._limit_streams("storage.memory_bytes")
+        return n_bytes
+
+    def _limit_streams(self, setting: str) -> None:
+        """Replace the snapshots of streamed pins by their remaining pages, where that frees memory."""
+        for pin, tables in list(self._streamed.items()):
+            if (n_bytes := tables.retained_bytes()) <= UNRESERVED_BYTES:
+                continue
+            if tables.is_out_of_memory():
+                self._evict(pin, _released(n_bytes, "the process is out of memory; see CRESCANDO_MEMORY"))
+            else:
+                self._draining[pin] = _Excess(n_bytes, _released(n_bytes, setting))
+
+    def _drain(self, pin: PinId, excess: _Excess, budget: TimeBudget) -> bool:
+        """Compute the remaining pages of a pin and release its snapshot; return False to continue later."""
+        tables, reads = self._streamed[pin], [read for key, read in self._reads.items() if key.pin == pin]
+        is_first = True
+        while unfinished := [each for each in reads if not each.is_complete]:
+            if not _is_worth_draining(reads, excess.n_bytes, tables.available_bytes() + MARGIN_BYTES):
+                return True
+            if not budget.allows(is_first=is_first):
+                return False
+            is_first = False
+            unfinished[0].read_ahead(budget)
+        if pin in self._paged and tables.deferred():  # A transaction needs the digest of the result.
+            return True
+        if reads:
+            self._close(pin)
+            self._detached.append((pin, excess.reason))
+        else:
+            self._evict(pin, excess.reason)
+        return True
+
+    def _evict(self, pin: PinId, reason: str) -> None:
+        self.end(pin)
+        self._taken.append((pin, PinFault("over", reason)))
 
     def by_pin(self, reads: Sequence[Entry]) -> list[tuple[Any, list[DataEntry]]]:
         """Group reads by pin. Those of an ended pin are omitted; their client learns of it when it renews."""
@@ -195,13 +297,19 @@ class PinWorker:
 
     def end(self, pin: PinId) -> None:
         """Release a pin and its reads, if it exists."""
+        self._close(pin)
+        for key in [key for key in self._reads if key.pin == pin]:
+            del self._reads[key]
+
+    def _close(self, pin: PinId) -> None:
         tables = self._pins.pop(pin, None)
         if tables is not None:
             del self._by_position[self._positions.pop(pin)]
             self._evictable.pop(pin, None)
+            self._streamed.pop(pin, None)
+            self._draining.pop(pin, None)
+            self._paged.discard(pin)
             tables.close()
-        for key in [key for key in self._reads if key.pin == pin]:
-            del self._reads[key]
 
     def advance(
         self,
@@ -224,6 +332,10 @@ class PinWorker:
                 self._jobs.insert(TURNS_MAX, job)
             else:
                 replies.append((job, answer))
+        # A read that is yet to begin would lose its snapshot.
+        for pin, excess in list(self._draining.items()):
+            if not any(job.fetch.pin == pin for job in self._jobs) and self._drain(pin, excess, budget):
+                self._draining.pop(pin, None)
         self._owed_s = budget.owed_s
         return tuple(replies)
 
@@ -234,44 +346,38 @@ class PinWorker:
         key = _ReadKey(
             fetch.pin, job.client, fetch.reader, fetch.shape, parameters, fetch.key_range, fetch.n_strips
         )
-        if fetch.pin not in self._pins:
+        if key in self._reads:
+            self._reads.move_to_end(key)
+        elif fetch.pin not in self._pins:
             return PinFault("over", "it was released")
-        try:
-            reply = self._next_page(self._read(key, job), fetch, budget)
-        except StatementError as fault:
-            reply = PinFault("invalid", str(fault))
-        except RestartedError:
-            reply = PinFault("restarted", "the read has lost its place")
+        elif fetch.offset and isinstance(job.shape, JoinShape):
+            return RESTARTED
+        else:
+            try:
+                self._begin_read(key, job)
+            except StatementError as fault:
+                return PinFault("invalid", str(fault))
+        reply = self._reads[key].reply(fetch, budget)
         if isinstance(reply, PinFault) or (reply is not None and reply.strip >= fetch.n_strips):
-            self._reads.pop(key, None)
+            del self._reads[key]
         return reply
 
-    def _next_page(
-        self, read: PinnedRead, fetch: FetchPinned, budget: TimeBudget
-    ) -> PinnedRows | PinFault | None:
-        streaming = cast("StreamingRead", read) if hasattr(type(read), "seek") else None
-        if streaming is not None:
-            streaming.seek(fetch.offset, PAGE_BYTES)
-        is_first = True
-        while budget.allows(is_first=is_first):
-            is_first = False
-            if budget.spend(read.look):
-                page = budget.spend(lambda: _narrowed(read.give(fetch.strip, fetch.offset, PAGE_BYTES)))
-                if not isinstance(page, Strips):
-                    return PinFault("read", page.text, page.key)
-                return PinnedRows(*page, 0.0 if streaming is None else streaming.share_done)
-        return None
+    def _begin_read(self, key: _ReadKey, job: FetchJob) -> None:
+        pin, tables = key.pin, self._pins[key.pin]
+        read = tables.read(job.shape, job.parameters, key.key_range, key.n_strips)
+        if pin in self._evictable and hasattr(type(tables), "begin_streaming"):
+            del self._evictable[pin]
+            self._streamed[pin] = cast("StreamedTables", tables)
+            self._streamed[pin].begin_streaming()
+        cached = [each for each, earlier in self._reads.items() if not earlier.is_kept]
+        if len(cached) >= READS_MAX:
+            del self._reads[cached[0]]
+        self._reads[key] = PagedRead(read, key.n_strips, is_kept=pin in self._paged)
 
-    def _read(self, key: _ReadKey, job: FetchJob) -> PinnedRead:
-        read, fetch = self._reads.pop(key, None), job.fetch
-        if read is None and fetch.offset and isinstance(job.shape, JoinShape):
-            raise RestartedError
-        if read is None:
-            read = self._pins[fetch.pin].read(job.shape, job.parameters, fetch.key_range, fetch.n_strips)
-        self._reads[key] = read
-        if len(self._reads) > READS_MAX:
-            self._reads.popitem(last=False)
-        return read
+    def take_detached(self) -> tuple[tuple[PinId, str], ...]:
+        """Return `PinResult.detached` since the last call."""
+        detached, self._detached = self._detached, []
+        return tuple(detached)
 
     def take_new_pins(self) -> tuple[tuple[PinId, PinHolding | PinFault], ...]:
         """Return the results of `take`, and the evictions, since the last call."""
@@ -281,12 +387,12 @@ class PinWorker:
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to do or report."""
-        return not (self._jobs or self._taken or self._owed_s or self._reads)
+        return not (self._jobs or self._taken or self._owed_s or self._reads or self._draining)
 
     @property
     def is_behind(self) -> bool:
-        """Whether a fetch is unfinished."""
-        return bool(self._jobs)
+        """Whether a fetch, or the computation of a pin's remaining pages, is unfinished."""
+        return bool(self._jobs or self._draining)
 
     @property
     def n_bytes(self) -> int:
@@ -366,5 +472,5 @@ class PinWork:
         cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_s
         seconds = self.target_s if allowed_s is None else min(self.target_s, allowed_s)
         replies = worker.advance(self.fetches, clock, seconds, is_shared=allowed_s is not None)
-        taken = worker.take_new_pins()
-        return PinResult(taken, replies, worker.is_behind, worker.n_bytes, results, scans, cpu_s)
+        taken, detached = worker.take_new_pins(), worker.take_detached()
+        return PinResult(taken, replies, worker.is_behind, worker.n_bytes, results, scans, cpu_s, detached)

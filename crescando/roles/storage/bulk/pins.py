@@ -10,6 +10,8 @@ Invariants:
   pins are evicted, oldest first, while they retain any memory.
 - The pins of transactions do not count towards ``storage.pins``. What they retain is measured shortly after
   every write, and they are evicted to keep it within ``storage.pinned_bytes`` and below the watermark.
+- A streamed pin (see `pin_worker`) first computes its remaining pages. It is then *detached*: it answers the
+  fetches of its reads and renews its lease, but reports to all other requests that it has ended.
 - No request is accepted for a pin that has ended. A request for an unknown pin fails at once.
 """
 
@@ -89,6 +91,10 @@ class _Pin:
         None until the scan thread has taken the pin.
     waiting : list
         The client, number and body of each request that arrived before then.
+    may_stream, is_streamed : bool
+        Whether a fetch makes it a streamed pin, and whether it is one.
+    detached_reason : str
+        Why it has released its snapshot, if it has.
     """
 
     until_s: float
@@ -99,6 +105,9 @@ class _Pin:
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
     routing_state: bytes = b""
+    may_stream: bool = False
+    is_streamed: bool = False
+    detached_reason: str = ""
 
 
 def _staged(load: LoadId, config: StoreConfig) -> tuple[str, TableSchema, tuple[int, ...]] | None:
@@ -181,14 +190,17 @@ class PinManager:
         tables = body.tables or tuple(table.id for table in config.tables)
         absent = tuple(table for table in tables if not config.stores(self.me, table))
         avoided = config.avoided(self.me, tables) if isinstance(config, TableConfig) else ()
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, avoided, body.is_transactional)
+        state = _Pin(now_s + body.lease_s, body.lease_s, absent, avoided, body.is_transactional)
+        state.may_stream = body.is_transactional and staged is None
+        state.is_streamed = is_paged = state.may_stream and bool(body.tables)
+        self._pins[pin] = state
         if isinstance(config, TableConfig) and not body.is_transactional:
-            self._pins[pin].routing_state = config.saved_state()
+            state.routing_state = config.saved_state()
         self._n_transactional += body.is_transactional
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
         bytes_max = self._limits.pinned_bytes
-        self._put(TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged), at)
+        self._put(TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged, is_paged), at)
 
     # Client requests.
 
@@ -216,10 +228,11 @@ class PinManager:
             case RenewPin():
                 if now_s + body.lease_s > state.until_s:
                     state.lease_s, state.until_s = body.lease_s, now_s + body.lease_s
-                self.reply(peer, message.request, PinHeld(state.holding))
+                self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
             case HoldingRequest():
-                self.reply(peer, message.request, PinHeld(state.holding))
+                self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
             case FetchPinned():
+                state.is_streamed = state.may_stream
                 self._note_read(peer, pin, now_s)
                 self._fetch(peer, message.request, body, state.holding)
 
@@ -229,6 +242,8 @@ class PinManager:
         state = self._pins.get(pin)
         if state is None:
             return self._fault(pin)
+        if (fault := self._detached_fault(state)) is not None:
+            return fault
         holding = state.holding
         if holding is None:
             return PinFault("busy", f"{self.me} has not created the pin yet")
@@ -305,6 +320,9 @@ class PinManager:
         """Send the reply to a request."""
         self._to_send.append((peer, PinReply(request, reply)))
 
+    def _detached_fault(self, state: _Pin) -> PinFault | None:
+        return PinFault("over", f"{self.me}: {state.detached_reason}") if state.detached_reason else None
+
     def _fault(self, pin: PinId) -> PinFault:
         """Return the error for a pin that has ended or is unknown."""
         ended = self._ended.get(pin)
@@ -346,12 +364,16 @@ class PinManager:
         self._expire_at_s = min((state.until_s for state in self._pins.values()), default=inf)
 
     def evict(self, *, evict_all: bool = False) -> bool:
-        """End the oldest pin, or all, if pins retain memory. Return whether any ended."""
-        if not self._pins or not self._retains_memory:
+        """End the oldest pin, or all, if pins retain memory. Return whether any ended.
+
+        Streamed pins are left to the scan thread.
+        """
+        if not self._retains_memory:
             return False
-        for pin in list(self._pins) if evict_all else [next(iter(self._pins))]:
+        pins = [pin for pin, state in self._pins.items() if not state.is_streamed]
+        for pin in pins if evict_all else pins[:1]:
             self._end(pin, "it was released to free memory")
-        return True
+        return bool(pins)
 
     # Exchange with the scan thread.
 
@@ -391,7 +413,7 @@ class PinManager:
         return PinWork(self._worker, ends, fetches, self._limits.pinned_s, limits=limits)
 
     def on_executed(self, result: PinResult, pinned_bytes: int | None, now_s: float) -> None:
-        """Process a cycle's results. `pinned_bytes` is the memory that only pins retain, if measured."""
+        """Process a cycle's results. `pinned_bytes` is that of `CycleResult`."""
         self._is_behind = result.is_behind
         if pinned_bytes is not None:
             self._retains_memory = pinned_bytes > 0
@@ -399,6 +421,9 @@ class PinManager:
             self._expire(now_s)
         for pin, taken in result.taken:
             self._on_taken(pin, taken, now_s)
+        for pin, reason in result.detached:
+            if pin in self._pins:
+                self._pins[pin].detached_reason = reason
         for job, reply in result.replies:
             self._count(job.client, -1)
             # The pin may have ended while the cycle ran.

@@ -1,0 +1,111 @@
+"""A queue of result pages that overflows into a temporary file."""
+
+from __future__ import annotations
+
+import pickle
+import shutil
+import tempfile
+import threading
+from collections import deque
+from typing import IO, NamedTuple
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.paged import PagedBlock
+from crescando.client.data.room import array_bytes
+from crescando.errors import ReadLostError
+from crescando.types import Position
+
+MEMORY_BYTES = 32 << 20
+"""Pages beyond this size may go to the file."""
+
+
+class _Extent(NamedTuple):
+    start: int
+    n_bytes: int
+
+
+class Spool:
+    """First in, first out. One thread may append while another pops, and any may close it.
+
+    The file has no name, so it disappears with the process. It leaves at least half of the disk's free space.
+
+    Attributes
+    ----------
+    memory_bytes : int
+        The size of the pages that are not in the file, as widened columns.
+    """
+
+    def __init__(self) -> None:
+        self._pages: deque[Answer | _Extent] = deque()
+        self._file: IO[bytes] | None = None
+        self._lock = threading.RLock()  # A signal handler may close a stream.
+        self._file_bytes = self._file_bytes_max = self.memory_bytes = 0
+        self.is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._pages)
+
+    def __del__(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
+    def append(self, page: Answer, *, may_spill: bool = False) -> None:
+        """Add a page. It stays in memory if the file cannot take it."""
+        with self._lock:
+            if self.is_closed:
+                return
+            n_bytes = array_bytes(page._pages())
+            spills = may_spill and self.memory_bytes + n_bytes > MEMORY_BYTES
+            if spills and (extent := self._write(page)) is not None:
+                self._pages.append(extent)
+            else:
+                self._pages.append(page)
+                self.memory_bytes += n_bytes
+
+    def pop(self) -> Answer | None:
+        """Remove and return the oldest page, if there is one."""
+        with self._lock:
+            if not self._pages:
+                return None
+            page = self._pages.popleft()
+            if isinstance(page, _Extent):
+                return self._read(page)
+            self.memory_bytes -= array_bytes(page._pages())
+            return page
+
+    def close(self) -> None:
+        """Discard all pages, including later ones."""
+        with self._lock:
+            self.is_closed = True
+            self._pages.clear()
+            if self._file is not None:
+                self._file.close()
+
+    def _write(self, page: Answer) -> _Extent | None:
+        data = pickle.dumps((page.position, page.names, page._pages()), pickle.HIGHEST_PROTOCOL)
+        try:
+            if self._file is None:
+                self._file_bytes_max = shutil.disk_usage(tempfile.gettempdir()).free // 2
+                self._file = tempfile.TemporaryFile(buffering=0, prefix="crescando-")  # noqa: SIM115
+            if self._file_bytes + len(data) > self._file_bytes_max:
+                return None
+            self._file.seek(self._file_bytes)
+            if self._file.write(data) != len(data):
+                return None
+        except OSError:
+            return None
+        extent = _Extent(self._file_bytes, len(data))
+        self._file_bytes += len(data)
+        return extent
+
+    def _read(self, extent: _Extent) -> Answer:
+        assert self._file is not None
+        try:
+            self._file.seek(extent.start)
+            position, names, pages = pickle.loads(self._file.read(extent.n_bytes))
+        except OSError as error:
+            raise ReadLostError(
+                f"the temporary file with the rest of the result cannot be read ({error}); "
+                "check the directory in TMPDIR, and run the query again"
+            ) from error
+        return Answer(Position(position), Position(position), PagedBlock.whole(names, pages))
