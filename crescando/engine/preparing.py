@@ -129,8 +129,8 @@ class PreparingEngine(Protocol):
         """Describe the tables on which a write can be large."""
         ...
 
-    def reclaim(self) -> None:
-        """See `ReclaimingEngine`."""
+    def reclaim(self, *, is_last_resort: bool = False) -> None:
+        """See `ReclaimingEngine`. The last resort before a refusal also frees strings at the cost of pins."""
         ...
 
 

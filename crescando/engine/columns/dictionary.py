@@ -322,7 +322,8 @@ class Dictionary:
     def make_room(self, n_strings: int, n_bytes: int) -> Iterator[None]:
         """Establish `has_room` in short steps; there are none if it holds already.
 
-        The dictionary can be used at each yield, and the steps can be abandoned.
+        The dictionary can be used at each yield, and the steps can be abandoned. Each array that is enlarged
+        exists twice meanwhile, and is claimed.
         """
         while not self.has_room(n_strings, n_bytes):
             if not self._table_fits(n_strings):
@@ -344,6 +345,7 @@ class Dictionary:
         """Fill a new hash table beside the present one, unless that is replaced or outgrown meanwhile."""
         old_size, n_hashed = len(self._table), 0
         size = max(_size_for(self.n_strings), _size_for_estimate(self.n_strings + n_more), 3 * old_size // 2)
+        claim_whole(4 * size)
         table = yield from zeros_in_steps(size, np.uint32)
         while len(self._table) == old_size and 6 * self.n_strings <= _LOAD_SIXTHS * size:
             n_hashed = self._hash_into(table, n_hashed)
@@ -355,6 +357,7 @@ class Dictionary:
 
     def _enlarge_offsets(self, n_more: int) -> Iterator[None]:
         wanted = self._offsets_size(n_more)
+        claim_whole(wanted * self._offsets.itemsize)
         offsets = yield from enlarge_in_steps(lambda: self._offsets, self._offsets_size, wanted)
         if offsets is not None:
             self.descriptor.clear()
@@ -362,6 +365,7 @@ class Dictionary:
 
     def _enlarge_heap(self, n_bytes: int) -> Iterator[None]:
         wanted = self._end + n_bytes + HEAP_PADDING
+        claim_whole(wanted)
         heap = yield from enlarge_in_steps(lambda: self._heap, lambda: self._end, wanted)
         if heap is not None:
             self.descriptor.clear()

@@ -36,6 +36,7 @@ from crescando.engine.base import (
 )
 from crescando.engine.changes import Captured
 from crescando.engine.columns.buffers import IncomingBuffer
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import Constants
@@ -524,8 +525,12 @@ class ScanEngine(OldEngineMethods):
         """Create an empty table; see `Engine.create_table`."""
         if schema.id in self._tables:
             raise InvariantError(f"table {schema.id} already exists")
-        self._tables[schema.id] = ScanTable(schema, self._ranges, self._main_table(schema.id))
-        self._tables[schema.id].untidy = self.untidy
+        table = self._tables[schema.id] = ScanTable(schema, self._ranges, self._main_table(schema.id))
+        table.untidy = self.untidy
+        table.upkeep.is_pinned = partial(ScanEngine._is_pinned, weakref.proxy(self))
+
+    def _is_pinned(self, dictionary: Dictionary) -> bool:
+        return any(id(dictionary) in each.array_bytes() for each in self._versions.pinned())
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
@@ -1041,13 +1046,17 @@ class ScanEngine(OldEngineMethods):
             if table.shares_dictionaries:
                 self._to_compact.add(table_id)
 
-    def reclaim(self) -> None:
-        """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`."""
+    def reclaim(self, *, is_last_resort: bool = False) -> None:
+        """Free the memory of deleted rows and unused strings; see `ReclaimingEngine`.
+
+        A dictionary that a pin retains would exist twice after a rebuild, so only a last resort does that.
+        """
         self._forget_programs()
         self._joins.forget()
-        for table_id, table in self._tables.items():
-            if table.reclaim():
-                self._samples.pop(table_id, None)
+        for table in self._tables.values():
+            if table.reclaim(is_last_resort=is_last_resort):
+                for each in table, *table.relatives:
+                    self._samples.pop(each.schema.id, None)
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
         """Return the plan of an operation; see `Engine.explain`."""
@@ -1136,6 +1145,7 @@ class ScanEngine(OldEngineMethods):
             + self._programs.n_bytes,
             "kept_bytes": self._shapes.kept.n_bytes,
             "pinned_bytes": self._retained_bytes(pins),
+            "unused_bytes": sum(table.unused_bytes for table in tables),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),
         }

@@ -7,7 +7,7 @@ the work keeps pace with any writer, and a small table needs no maintenance.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -37,6 +37,9 @@ class _Table(Protocol):
     n_collections: int
 
     @property
+    def n_rows(self) -> int: ...
+
+    @property
     def n_stored(self) -> int: ...
 
     @property
@@ -47,6 +50,10 @@ class _Table(Protocol):
     def schedule_gc(self) -> None: ...
 
 
+def _never(_: Dictionary) -> bool:
+    return False
+
+
 class DictionaryUpkeep:
     """The unfinished work on a table's dictionaries. Advance it only while their codes may change."""
 
@@ -54,6 +61,12 @@ class DictionaryUpkeep:
         self._table: _Table = weakref.proxy(table)  # A dropped table must be freed at once.
         self.check_sizes: dict[int, int] = {}
         """By column, the `string_bytes` above which `plan` must see it again."""
+        self.is_pinned: Callable[[Dictionary], bool] = _never
+        """Returns whether a pin retains a dictionary. The engine sets it."""
+        self.postponed: set[int] = set()
+        """The columns whose cleanup waits for the end of a pin."""
+        self.row_bytes: dict[int, float] = {}
+        """By column, the `string_bytes` for each row after the last cleanup."""
         self._growths: dict[int, Iterator[None]] = {}
         self._cleanups: dict[int, tuple[StringCleanup, Generator[int, None, Dictionary]]] = {}
 
@@ -76,7 +89,7 @@ class DictionaryUpkeep:
         table, dictionary = self._table, self._table.dictionaries[column_id]
         n_strings, n_bytes = len(dictionary), dictionary.string_bytes
         if n_bytes > table.cleanup_sizes.get(column_id, 0) and column_id not in self._cleanups:
-            self._begin_cleanup(column_id)
+            self._begin_cleanup(column_id, waits_for_pins=True)
         if n_bytes > string_cleanup.LARGE_BYTES and column_id not in self._growths:
             reserve = n_strings // RESERVE, n_bytes // RESERVE
             if not dictionary.has_room(*reserve):
@@ -113,11 +126,31 @@ class DictionaryUpkeep:
                 del self._growths[column_id]
         return string_cleanup.STEP_ROWS
 
-    def reclaim(self, column_id: int, waste: float = string_cleanup.WASTE) -> None:
-        """Clean up a dictionary at once, if more than the share `waste` of it is unused."""
-        self._begin_cleanup(column_id, waste, low_memory=True)
+    def reclaim(
+        self,
+        column_id: int,
+        waste: float = string_cleanup.WASTE,
+        sharers: Sequence[_Table] = (),
+        *,
+        waits_for_pins: bool = False,
+    ) -> None:
+        """Clean up a dictionary at once, if more than the share `waste` of it is unused.
+
+        `sharers` are the other tables that have it for the same column. They are recoded too.
+        """
+        self._begin_cleanup(column_id, waste, sharers, low_memory=True, waits_for_pins=waits_for_pins)
         while column_id in self._cleanups:
             self._advance_cleanup(column_id)
+        for each in sharers:
+            if each.dictionaries[column_id] is not self._table.dictionaries[column_id]:
+                each.dictionaries[column_id] = self._table.dictionaries[column_id]
+                each.cleanup_sizes[column_id] = self._table.cleanup_sizes[column_id]
+                each.n_collections += 1
+
+    def unpinned_columns(self) -> list[int]:
+        """Return the columns of `postponed` that no pin retains any longer."""
+        dictionaries = self._table.dictionaries
+        return [each for each in self.postponed if not self.is_pinned(dictionaries[each])]
 
     def purge(self, column_id: int) -> Iterator[None]:
         """Remove every unused string of a dictionary, in steps. It begins again if it is cancelled."""
@@ -134,6 +167,9 @@ class DictionaryUpkeep:
         self.cancel_cleanups()
         self._growths.clear()
         self.check_sizes.clear()
+        if self.postponed:
+            self.postponed.clear()
+            self._table.schedule_gc()
 
     def cancel_cleanups(self) -> None:
         """Abandon the cleanups, which frees their memory."""
@@ -144,13 +180,23 @@ class DictionaryUpkeep:
             steps.close()
 
     def _begin_cleanup(
-        self, column_id: int, waste: float = 0.5, *, low_memory: bool = False
+        self,
+        column_id: int,
+        waste: float = 0.5,
+        sharers: Sequence[_Table] = (),
+        *,
+        low_memory: bool = False,
+        waits_for_pins: bool = False,
     ) -> StringCleanup:
         table = self._table
         if column_id in self._cleanups:
             self._cleanups.pop(column_id)[1].close()
-        # A bound method would reference the table strongly.
-        cleanup = StringCleanup(column_id, table.dictionaries[column_id], lambda: table.every_segment())
+
+        def segments() -> list[Segment]:
+            return [segment for each in (table, *sharers) for segment in each.every_segment()]
+
+        is_pinned = self.is_pinned if waits_for_pins else None
+        cleanup = StringCleanup(column_id, table.dictionaries[column_id], segments, is_pinned)
         self._cleanups[column_id] = cleanup, cleanup.run(waste, low_memory=low_memory)
         table.cleanup_sizes[column_id] = 0  # After a restart from a checkpoint, it begins again.
         return cleanup
@@ -166,11 +212,16 @@ class DictionaryUpkeep:
             raise
         del self._cleanups[column_id]
         cleanup.is_complete = True
+        if cleanup.is_postponed:
+            self.postponed.add(column_id)
+        else:
+            self.postponed.discard(column_id)
         if dictionary is not table.dictionaries[column_id]:
             table.dictionaries[column_id] = dictionary
             table.n_collections += 1
             self._growths.pop(column_id, None)
             self.check_sizes.pop(column_id, None)
+        self.row_bytes[column_id] = dictionary.string_bytes / max(table.n_rows + table.n_staged, 1)
         # Waiting for growth amortises the next search, unless `schedule_gc` has requested one meanwhile.
         if column_id in table.cleanup_sizes:
             table.cleanup_sizes[column_id] = max(2 * cleanup.used_bytes, 3 * dictionary.string_bytes // 2)

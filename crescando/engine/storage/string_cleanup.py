@@ -36,17 +36,32 @@ PASSES_MAX = 8
 WASTE = 1 / 32
 """When memory is short, a segment or dictionary is rewritten if that frees this fraction of it."""
 
+PINNED_WASTE = 3 / 4
+"""A rebuild frees nothing while a pin retains the old dictionary. It then waits until this fraction is
+unused, so that the copy is small.
+"""
+
 _BYTES_PER_ROW = 8
 """Copying this much of a string is as much work as recoding a row."""
 
 
 class StringCleanup:
-    """The cleanup of one column. `segments` returns all current segments that may use its dictionary."""
+    """The cleanup of one column. `segments` returns all current segments that may use its dictionary.
+
+    `is_pinned` returns whether a pin retains a dictionary.
+    """
 
     def __init__(
-        self, column_id: int, dictionary: Dictionary, segments: Callable[[], Iterable[Segment]]
+        self,
+        column_id: int,
+        dictionary: Dictionary,
+        segments: Callable[[], Iterable[Segment]],
+        is_pinned: Callable[[Dictionary], bool] | None = None,
     ) -> None:
         self._column_id, self._old, self._all_segments = column_id, dictionary, segments
+        self._is_pinned = is_pinned
+        self.is_postponed = False
+        """Whether only a pin has kept it from rebuilding the dictionary."""
         self._new = Dictionary.with_room(0, binary=dictionary.binary)
         self.n_searched = len(dictionary)
         """The number of strings at the start."""
@@ -80,6 +95,9 @@ class StringCleanup:
         used_bytes = self._heap_bytes - unused_bytes
         self.used_bytes = used_bytes + 4 * n_used
         if 2 * max(1, n_used) >= self.n_searched and unused_bytes <= waste * self._heap_bytes:
+            return old
+        if unused_bytes <= PINNED_WASTE * self._heap_bytes and self._is_pinned and self._is_pinned(old):
+            self.is_postponed = True
             return old
         yield from self._copy_marked(used_bytes)
         if not low_memory and self._new.string_bytes > LARGE_BYTES:

@@ -6,7 +6,8 @@ Invariants:
   recoding them.
 - A *shadow* table receives further key ranges during a migration and shares the dictionaries of its *main*
   table. While it exists, codes must not change, so unused strings are not garbage-collected.
-- The same holds for a table and its forks, which are *relatives*.
+- The same holds for a table and its forks, which are *relatives*. Only `ScanTable.reclaim` changes their
+  codes, in all of them at once.
 """
 
 from __future__ import annotations
@@ -49,7 +50,9 @@ GC_CHANGES_MIN = 1_024
 """Dictionaries that do not grow are checked once this many rows, and half of all, have changed."""
 
 SEARCH_ROWS = 1 << 14
-"""When memory is short, unused strings are searched for once one row in this many has changed."""
+"""When memory is short, unused strings are searched for once one row in this many has changed, or fewer rows
+with long strings.
+"""
 
 RESERVED_ROWS = 1 << 18
 """Block size for scanning reserved keys."""
@@ -366,6 +369,9 @@ class ScanTable(SegmentSet):
         n_recent = self.n_changed - self.n_searched_changes
         if n_recent > GC_CHANGES_MIN and 2 * n_recent > self.n_stored:
             self.schedule_gc()
+        if self.upkeep.postponed and (unpinned := self.upkeep.unpinned_columns()):
+            self.upkeep.postponed.difference_update(unpinned)
+            self.schedule_gc()
 
     def advance_upkeep(self, n_unstarted: int = 0) -> bool:
         """Take a step of the dictionaries' upkeep, or return False if there is none or it must wait.
@@ -432,10 +438,11 @@ class ScanTable(SegmentSet):
                     return True
         return bool(self.dictionaries and self._due_columns())
 
-    def reclaim(self) -> bool:
+    def reclaim(self, *, is_last_resort: bool = False) -> bool:
         """Free the memory of deleted rows and unused strings; True if rows may have moved.
 
-        Call between cycles only. It takes one step, since writes would be refused until the last.
+        Call between cycles only. It takes one step, since writes would be refused until the last. Unless it
+        `is_last_resort`, it postpones the dictionaries that pins retain.
         """
         self.upkeep.cancel_cleanups()
         self.cancel_compaction()
@@ -448,11 +455,44 @@ class ScanTable(SegmentSet):
         if wasteful:
             self.compact_segments()
         n_collections = self.n_collections
-        if self.n_changed * SEARCH_ROWS > self.n_stored and not self.shares_dictionaries:
-            self.n_changed = self.n_searched_changes = 0
-            for column_id in self.dictionaries:
-                self.upkeep.reclaim(column_id)
+        self._reclaim_strings(is_last_resort)
         return bool(wasteful) or self.n_collections > n_collections
+
+    def _reclaim_strings(self, is_last_resort: bool) -> None:
+        if not self._can_reclaim_strings:
+            return
+        column_ids = sorted(self.upkeep.postponed) if is_last_resort else self.upkeep.unpinned_columns()
+        changed_bytes_max = self.n_changed * sum(each.longest for each in self.dictionaries.values())
+        if self.n_changed * SEARCH_ROWS > self.n_stored or changed_bytes_max > WASTE * self._dictionary_bytes:
+            column_ids = list(self.dictionaries)
+            self.n_changed = self.n_searched_changes = 0
+        for column_id in column_ids:
+            dictionary = self.dictionaries[column_id]
+            sharers = [each for each in self.relatives if _columns_with(each, dictionary)]
+            # The copy of an altered table can have it for another column, but only for a moment.
+            if all(_columns_with(each, dictionary) == [column_id] for each in (self, *sharers)):
+                self.upkeep.reclaim(column_id, sharers=sharers, waits_for_pins=not is_last_resort)
+            else:
+                self.schedule_gc()
+
+    @property
+    def _can_reclaim_strings(self) -> bool:
+        family = self, *self.relatives
+        return not any(each._is_shadow or each._shadows or each.n_branches for each in family)
+
+    @property
+    def unused_bytes(self) -> int:
+        """An estimate of the strings that `reclaim` would free. Any thread may read it.
+
+        It assumes that rows use as many bytes each as at the last search.
+        """
+        if not (self.n_changed and self._can_reclaim_strings):
+            return 0
+        n_bytes, n_rows = 0, self.n_rows + self.n_staged
+        for column_id, dictionary in list(self.dictionaries.items()):
+            excess = dictionary.string_bytes - int(n_rows * self.upkeep.row_bytes.get(column_id, 0))
+            n_bytes += min(max(excess, 0), self.n_changed * dictionary.longest)
+        return n_bytes
 
     @property
     def shares_dictionaries(self) -> bool:
@@ -479,6 +519,10 @@ class _FrozenTable(ScanTable):
 
     def _due_columns(self, n_unstarted: int = 0) -> list[int]:
         return []
+
+
+def _columns_with(table: ScanTable, dictionary: Dictionary) -> list[int]:
+    return [column_id for column_id, each in table.dictionaries.items() if each is dictionary]
 
 
 def _dictionary_for(column_id: int, kind: DataType, main: ScanTable | None) -> Dictionary:

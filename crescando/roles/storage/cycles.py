@@ -6,7 +6,7 @@ belongs to that thread: transfers, pins, feeds and the journal. The driver suppl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
 from operator import attrgetter, itemgetter
@@ -24,7 +24,6 @@ from crescando.engine.base import (
 from crescando.engine.preparing import LongTable, can_prepare
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
-from crescando.roles.limits import UNLIMITED
 from crescando.roles.storage.bulk.migration_worker import (
     Barrier,
     TransferResult,
@@ -35,6 +34,7 @@ from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.maintenance import BULK_SHARE, MaintenanceWork
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
+from crescando.roles.storage.scheduler.backpressure import ReclaimBytes
 from crescando.roles.storage.validation import PendingCommit, Validation
 from crescando.types import ProcessId
 
@@ -49,7 +49,7 @@ class ExplainJob:
     parameters: tuple[Any, ...]
 
 
-_NO_TRANSFERS, _NO_PINS = TransferResult(), PinResult()
+_NO_TRANSFERS, _NO_PINS, _NEVER = TransferResult(), PinResult(), ReclaimBytes()
 _SHAPE, _CHECK_SHAPE = attrgetter("shape"), itemgetter(0)
 
 
@@ -70,7 +70,7 @@ class CycleWork:
     transfers: TransferWorker = field(default_factory=TransferWorker)
     pins: PinWork = field(default_factory=PinWork)
     journal: Journal | None = None
-    reclaim_bytes: int = UNLIMITED
+    reclaim_bytes: ReclaimBytes = _NEVER
     """The measured size above which the engine must free the memory of deleted data."""
     is_light: bool = False
     """Whether it has only a few cheap operations and pins of transactions, and no disk access."""
@@ -216,17 +216,18 @@ class CycleWork:
         if self.maintenance is not None:
             self.maintenance.run(engine, worker, self.journal, clock)
         logged = None if self.journal is None else self.journal.commit(took_s)
-        transferred = worker.take_result(measures=self.measures) if len(worker) else _NO_TRANSFERS
+        measures, reclaim_bytes = self.measures, self.reclaim_bytes
+        if self.maintenance is not None and self.maintenance.preparations.lacks_room:
+            measures, reclaim_bytes = True, ReclaimBytes(short=0, full=0)
+        transferred = worker.take_result(measures=measures) if len(worker) else _NO_TRANSFERS
+        # Reclaiming comes first, since it may save the pins from being evicted.
+        statistics = _measure(engine, reclaim_bytes, transferred.n_bytes) if measures else None
         allowed_s = BULK_SHARE * took_s if has_operations or self.maintenance else None
         pinned = self.pins.run(engine, (clock, cpu_clock), allowed_s, self.cancelled, defers=self.defers)
         n_bytes, pinned_bytes = 0, None
-        if self.measures:
-            statistics = engine.statistics()
-            if statistics["bytes"] + transferred.n_bytes > self.reclaim_bytes and isinstance(
-                engine, ReclaimingEngine
-            ):
-                engine.reclaim()
-                statistics = engine.statistics()
+        if statistics is not None:
+            if self.pins.limits is not None:  # Evicting pins may have freed memory.
+                statistics = _measure(engine, reclaim_bytes, transferred.n_bytes)
             n_bytes, pinned_bytes = (
                 statistics["bytes"] + transferred.n_bytes + feeds.n_bytes,
                 statistics["pinned_bytes"] - self.pins.worker.streamed_bytes(engine),
@@ -247,6 +248,26 @@ class CycleWork:
 
     def _written_bytes(self) -> Iterable[int]:
         return self.written_bytes or repeat(0, len(self.steps))
+
+
+def _measure(engine: Engine, limits: ReclaimBytes, other_bytes: int) -> Mapping[str, int]:
+    """Return the statistics of an engine, after it has freed what it can if the process is short of memory.
+
+    Unused strings count twice, so that they never take more than the room that remains. Clients check some
+    writes against that room, and a pin that begins later would make the strings costly to free.
+    """
+    statistics = engine.statistics()
+    n_bytes = statistics["bytes"] + other_bytes
+    if n_bytes + statistics.get("unused_bytes", 0) <= limits.short or not isinstance(
+        engine, ReclaimingEngine
+    ):
+        return statistics
+    engine.reclaim()
+    statistics = engine.statistics()
+    if statistics["bytes"] + other_bytes > limits.full and can_prepare(engine):
+        engine.reclaim(is_last_resort=True)
+        statistics = engine.statistics()
+    return statistics
 
 
 @dataclass(slots=True)

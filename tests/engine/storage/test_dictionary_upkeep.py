@@ -253,3 +253,51 @@ def test_a_dropped_table_is_freed_during_a_cleanup():
     assert segment() is None
     list(engine.upkeep())
     assert not engine.untidy
+
+
+def rewrite_under_pin():
+    """Return a table whose strings are half unused, and a pin that retains its dictionary."""
+    notes = Notes(300)
+    pin, expected = notes.engine.pin([1]), dict(notes.model)
+    notes.append_on_branch("+", lambda: None)
+    notes.strings.intern(f"unused {n}" for n in range(10))
+    return notes, pin, expected
+
+
+def test_a_pinned_dictionary_is_not_doubled():
+    notes, pin, _ = rewrite_under_pin()
+    strings = notes.strings
+    notes.finish()
+    notes.engine.reclaim()
+    assert notes.strings is strings
+    assert notes.engine.statistics()["pinned_bytes"] < strings.n_bytes / 4
+    pin.close()
+
+
+@pytest.mark.parametrize("free", [lambda notes: notes.engine.reclaim(), Notes.finish])
+def test_the_cleanup_resumes_when_the_pin_ends(free):
+    notes, pin, _ = rewrite_under_pin()
+    notes.engine.reclaim()
+    pin.close()
+    free(notes)
+    assert len(notes.strings) == len(notes.model)
+    notes.check()
+
+
+def test_the_last_resort_rebuilds_a_pinned_dictionary():
+    notes, pin, expected = rewrite_under_pin()
+    notes.engine.reclaim()
+    notes.engine.reclaim(is_last_resort=True)
+    assert len(notes.strings) == len(notes.model)
+    assert notes.rows_of(pin) == expected
+    notes.check()
+
+
+def test_one_changed_row_with_a_long_string_causes_a_search(monkeypatch):
+    monkeypatch.setattr(tables, "SEARCH_ROWS", 1)
+    notes = Notes(3_000)
+    notes.put(0, "long" * 1_000)
+    notes.engine.reclaim()
+    notes.put(0, "short")
+    notes.engine.reclaim()
+    assert notes.strings.longest < 100

@@ -19,7 +19,6 @@ from typing import ClassVar
 
 import numpy as np
 
-from crescando.engine import guard
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.scan.branches.drafts import SegmentDraft
@@ -186,7 +185,6 @@ class Branch(ABC):
         wanted = max(self._step_rows, self.input_strings), 2 * self.step_bytes
         for dictionary in self._dictionaries.values() if self.step_bytes else ():
             if not dictionary.has_room(*wanted):
-                guard.claim_whole(dictionary.n_bytes)
                 self._growth = dictionary.make_room(*wanted)
                 return
 

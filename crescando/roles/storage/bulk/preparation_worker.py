@@ -59,15 +59,19 @@ class PreparationJob:
 
     Only new strings or columns are a reason to refuse a write. If just the branch's arrays do not fit, it
     runs in place without them, so that a full process can still delete rows and update numbers.
+
+    Unused strings cannot be freed while a branch is open. A job that runs out of memory therefore closes its
+    branch, has its cycle free them and measure the room, and starts again. Only a second shortage refuses it.
     """
 
     def __init__(self, writes: Sequence[Statement], check: Statement | None) -> None:
         self.state: State = "unprepared"
         self.reason = ""
         self.spent_s = self.share_done = 0.0
-        self._n_writes = len(writes)
-        self._waiting, self._check = list(reversed(writes)), check
-        self._keeps_rows = len(writes) == 1
+        self.lacks_room = False
+        """Whether it has run out of memory in its last `advance`."""
+        self._writes, self._check = writes, check
+        self._has_restarted = False
         shape = writes[0].shape
         self.kind = _KINDS.get(type(shape), shape.kind.name.lower())
         self._needs_branch = type(shape) in _KINDS
@@ -76,8 +80,12 @@ class PreparationJob:
             self.kind, self._needs_branch = "load", False
         self._grows_table = self._needs_branch or any(each.shape.computes_strings for each in writes)
         self._branch: Branch | None = None
-        self._earlier_bytes = 0
-        self._expected_bytes = 0
+        self._start()
+
+    def _start(self) -> None:
+        self._waiting = list(reversed(self._writes))
+        self._keeps_rows = len(self._writes) == 1
+        self._earlier_bytes = self._expected_bytes = 0
         self._limit: int | None = None
 
     def close(self) -> None:
@@ -88,7 +96,7 @@ class PreparationJob:
 
     def advance(self, engine: Engine, work: PreparationWork, budget: TimeBudget) -> None:
         """Continue while there is time."""
-        room = work.room
+        room, self.lacks_room = work.room, False
         if not can_prepare(engine):
             if budget.allows(is_first=True):
                 budget.spend(partial(self._measure, engine, work))
@@ -105,15 +113,18 @@ class PreparationJob:
 
         begin_s = budget.spent_s
         try:
-            while self.state == "unprepared" and budget.allows(is_first=is_first):
+            while self.state == "unprepared" and not self.lacks_room and budget.allows(is_first=is_first):
                 before_s = budget.spent_s
                 budget.spend(step)
                 if self._branch is not None and (took_s := budget.spent_s - before_s):
                     self._branch.pace(STEP_S_MAX / took_s)
                 is_first = False
         except (QueryMemoryError, MemoryError) as error:
-            self.close()
-            self.state, self.reason = "exhausted" if self._grows_table else "ready", str(error)
+            if self._grows_table:
+                self._run_out("exhausted", str(error))
+            else:
+                self.close()
+                self.state = "ready"
         finally:
             reservation.release()
         self.spent_s += budget.spent_s - begin_s
@@ -132,17 +143,26 @@ class PreparationJob:
             self._refuse(n_bytes, work.room)
 
     def _refuse(self, n_bytes: int, room: int) -> None:
-        self.state = "full"
-        self.reason = f"would add {n_bytes >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
+        reason = f"would add {n_bytes >> 20:,} MiB to a process that has room for {room >> 20:,} MiB"
+        self._run_out("full", reason)
+
+    def _run_out(self, refusal: State, reason: str) -> None:
+        """Start again after the cycle has freed memory or, if it has done so already, refuse the write."""
         self.close()
+        self.lacks_room = True
+        if self._has_restarted:
+            self.state, self.reason = refusal, reason
+        else:
+            self.state, self._has_restarted = "unprepared", True
+            self._start()
 
     def _step(self, engine: PreparingEngine, room: int | None) -> None:
         if (branch := self._branch) is None or not branch.is_open:
             self._open_next(engine)
             return
         is_ready = branch.step()
-        n_earlier = self._n_writes - len(self._waiting) - 1
-        self.share_done = (n_earlier + branch.share_done) / self._n_writes
+        n_earlier = len(self._writes) - len(self._waiting) - 1
+        self.share_done = (n_earlier + branch.share_done) / len(self._writes)
         string_bytes = self._earlier_bytes + branch.string_bytes
         expected = string_bytes + (0 if is_ready else branch.step_bytes)
         if self._needs_branch:
@@ -151,7 +171,6 @@ class PreparationJob:
         if room is not None and expected > max(room, UNCHECKED_BYTES):
             total = max(expected, int(branch.string_bytes / max(branch.share_done, 1e-9)))
             self._refuse(total, room)
-            guard.unguarded(engine.reclaim)  # Its strings would leave no room for other writes.
         elif self._keeps_rows and not self._needs_branch and _exceeds(expected + branch.n_bytes, room):
             self._keeps_rows = False
             branch.measure_only()
@@ -188,6 +207,11 @@ class PreparationWork:
     scope: Scope = ()
     """The key ranges in the engine."""
     executed: int = 0
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether the cycle must end by freeing unused memory and measuring the rest."""
+        return any(job.lacks_room for job in self.running)
 
     def run_brief(self, engine: Engine) -> None:
         """Do the work that needs no time budget."""

@@ -11,6 +11,8 @@ that position on (`routing.headroom`).
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import UNLIMITED
 
@@ -52,6 +54,13 @@ class Backpressure:
             return False
         self.wake_at_s = self._until_s
         return True
+
+
+class ReclaimBytes(NamedTuple):
+    """The memory use above which a process refuses large writes, and that above which it refuses all."""
+
+    short: int = UNLIMITED
+    full: int = UNLIMITED
 
 
 class MemoryGauge:
@@ -109,9 +118,10 @@ class MemoryGauge:
         return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1
 
     @property
-    def reclaim_bytes(self) -> int:
-        """The use above which some writes are refused, so the engine should free deleted data."""
-        return min(int(self.watermark * self.limit_bytes), self.limit_bytes - REQUEST_BYTES_MAX)
+    def reclaim_bytes(self) -> ReclaimBytes:
+        """The use above which the engine should free deleted data."""
+        full = int(self.watermark * self.limit_bytes)
+        return ReclaimBytes(min(full, self.limit_bytes - REQUEST_BYTES_MAX), full)
 
     def may_fill(self, queued_bytes: int) -> bool:
         """Return whether the process may be full after executing some queued work."""
