@@ -63,6 +63,9 @@ class Disk(ReadableDisk, Protocol):
 TEMP_SUFFIX = ".tmp"
 """Suffix of a file that `Disk.write` has not renamed yet."""
 
+_UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+"""How the file systems of macOS, such as SMB and WebDAV, report that they lack ``F_FULLFSYNC``."""
+
 
 class MemoryDisk:
     """A `Disk` whose files last as long as the object."""
@@ -131,7 +134,13 @@ def sync_file(descriptor: int) -> None:
     if sys.platform == "darwin":
         import fcntl
 
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves data in the drive's cache there.
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves data in the drive's cache there.
+        except OSError as error:
+            # After an I/O error, fsync could succeed although the data was dropped.
+            if error.errno not in _UNSUPPORTED:
+                raise
+            os.fsync(descriptor)
     else:
         os.fsync(descriptor)
 
