@@ -35,9 +35,16 @@ class Ownership:
         self._mode = stat.S_IRWXU | status.st_mode & (stat.S_ISGID | stat.S_IRWXG | _READABLE)
         # Most directories are readable for all by default, which is no decision to publish the rows.
         self._is_public = any(map(_is_readable_for_all, root.glob("generation-*")))
-        if sys.platform == "win32" or creator is None or not self._user:
+        if sys.platform == "win32" or creator is None or os.geteuid() in (0, self._user):
             return
-        if os.geteuid() not in (0, self._user, status.st_uid) and not self._shares_group():
+        if status.st_mode & stat.S_ISVTX:
+            raise DiskError(
+                str(root),
+                f"belongs to UID {self._user} and has the sticky bit, which keeps users from replacing each "
+                "other's files; run this as that user or as root, remove the bit with chmod -t, or open it "
+                "with read_only=True",
+            )
+        if self._user and os.geteuid() != status.st_uid and not self._shares_group():
             raise DiskError(
                 str(root),
                 f"belongs to UID {self._user}, who could not use the files that UID {os.geteuid()} would "

@@ -12,7 +12,7 @@ from crescando.cluster.commands import open_directory
 from crescando.errors import DiskError, SpecError
 from tests.durability.test_space import on_volume, output_of, python, unshared
 
-OWNER = 65_534
+OWNER, OTHER = 65_534, 65_533
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
@@ -102,6 +102,37 @@ def test_another_user_is_refused(path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: OWNER - 1)
     with pytest.raises(DiskError, match=f"belongs to UID {OWNER}"):
         crescando.open(path)
+
+
+@needs_root
+@pytest.mark.parametrize("opened", [crescando.open, partial(crescando.open, shared=True), open_directory])
+@pytest.mark.parametrize(
+    ("mode", "directory_owner", "store_owner"),
+    [(0o3770, 0, OWNER), (0o1777, 0, OWNER), (0o1777, 0, 0), (0o3770, OWNER, OWNER), (0o3770, OTHER, OWNER)],
+)
+def test_a_sticky_directory_refuses_another_user(
+    path, monkeypatch, opened, mode, directory_owner, store_owner
+):
+    for each in entries_of(path):
+        os.chown(each, store_owner, os.getegid())
+    os.chown(path, directory_owner, -1)
+    path.chmod(mode)
+    before = entries_of(path)
+
+    monkeypatch.setattr(os, "geteuid", lambda: OTHER)
+    with pytest.raises(DiskError, match=f"belongs to UID {store_owner} and has the sticky bit"):
+        opened(str(path))
+
+    assert entries_of(path) == before
+
+
+@needs_root
+def test_root_leaves_a_store_in_a_sticky_directory_to_its_user(path):
+    for each in path.rglob("*"):
+        os.chown(each, OWNER, OWNER)
+    path.chmod(0o1777)
+    run(path, "sql", "INSERT INTO t VALUES (2)")
+    assert {each.stat().st_uid for each in path.rglob("*")} == {OWNER}
 
 
 @pytest.mark.parametrize("mode", [0o700, 0o750, 0o755])
