@@ -62,7 +62,7 @@ def _array(pd: Any, pieces: Sequence[Column]) -> Any:
     if kind.is_timestamp:
         instants = values.view("datetime64[us]")
         if missing is not None:
-            instants[missing] = np.datetime64("NaT")
+            instants[missing] = np.datetime64("NaT", "us")
         return pd.DatetimeIndex(instants, copy=False).tz_localize(
             "UTC" if kind is DataType.TIMESTAMP else None
         )
