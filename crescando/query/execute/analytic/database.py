@@ -148,7 +148,7 @@ class Database:
 
     def __init__(self, *, is_fallback: bool = False, n_threads: int = 0) -> None:
         needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
-        fix = "run: pip install 'duckdb>=2'"
+        fix = "run: pip install 'duckdb>=2.0.1'"
         try:
             import duckdb
         except ImportError:

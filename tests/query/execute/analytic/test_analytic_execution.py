@@ -153,7 +153,7 @@ def test_a_missing_duckdb_is_explained(store, monkeypatch):
     monkeypatch.setattr(database, "_instances", {})
     monkeypatch.setitem(sys.modules, "duckdb", None)
 
-    with pytest.raises(StatementError, match=r"pip install 'duckdb>=2'"):
+    with pytest.raises(StatementError, match=r"pip install 'duckdb>=2\.0\.1'"):
         store.sql(JOIN)
     assert store.sql("SELECT sum(n) FROM a").rows() == [(30,)]
 
