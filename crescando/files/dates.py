@@ -57,6 +57,7 @@ _SPELLINGS = [
 ]
 _NAMES = "january february march april may june july august september october november december"
 _MONTHS = {name[:n]: month for month, name in enumerate(_NAMES.split(), 1) for n in (3, 9)} | {"sept": 9}
+_YEAR_CODES = frozenset("YyGcx")
 _EPOCH, _MICROSECOND = dt.datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
 _FAILURES_MAX = 100  # After this many unrecognized values, the rest of a batch is not examined.
 
@@ -99,10 +100,17 @@ def offset_shapes(strings: Any) -> dict[str, Mask]:
     return {"offset": ~is_range, "time range": is_range & ascends, "likely offset": is_range & is_likely}
 
 
+def parse_with_format(string: str, pattern: str) -> dt.datetime:
+    """Apply ``strptime``, with the year 1900 if the format has none. Python 3.13 deprecates that default."""
+    if _YEAR_CODES.isdisjoint(re.findall("%(.)", pattern)):
+        string, pattern = f"1900|{string}", f"%Y|{pattern}"
+    return dt.datetime.strptime(string, pattern)
+
+
 def format_doubt(pattern: str, timezone: str | None) -> str:
     """Return how ``strptime`` would silently misread values with a format, or an empty string."""
     codes, literal = set(re.findall("%(.)", pattern)), re.sub("%.", " ", pattern)
-    if codes and codes.isdisjoint("YyGcx"):
+    if codes and codes.isdisjoint(_YEAR_CODES):
         return "has no year, so the year is 1900; add %Y, or omit the option"
     if ("I" in codes) != ("p" in codes):
         return "distinguishes morning and afternoon only with both %I and %p; use them, or %H"
@@ -138,10 +146,10 @@ def _parse_as(string: str, pattern: str) -> tuple[list[str], list[dt.datetime]]:
         for name in names:
             with suppress(ValueError):
                 named = "".join(name if x == "%Z" else x for x in re.split("(%.)", pattern))
-                moment = dt.datetime.strptime(string, named)
+                moment = parse_with_format(string, named)
                 return ["zoned"], [moment if moment.tzinfo else moment.replace(tzinfo=UTC)]
         raise ValueError
-    moment = dt.datetime.strptime(string, pattern)
+    moment = parse_with_format(string, pattern)
     return ["zoned" if moment.tzinfo else "naive" if re.search("%[HIMSfXc]", pattern) else "date"], [moment]
 
 

@@ -58,6 +58,7 @@ from crescando.expressions.values.spellings import canonical_column
 from crescando.files.base import Findings, Input, Options, RowBatch, as_numpy, shown
 from crescando.files.columns import Columns
 from crescando.files.dataset import Dataset
+from crescando.files.dates import parse_with_format
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
@@ -340,9 +341,7 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
         ("timezone", options.timezone, lambda zone: zone == "UTC" or ZoneInfo(zone), "Europe/Paris"),
     ]
     for value in options.date_formats.values():
-        checks.append(
-            ("date-format", value, lambda x: dt.datetime.strptime(moment.strftime(x), x), "%d/%m/%y")
-        )
+        checks.append(("date-format", value, lambda x: parse_with_format(moment.strftime(x), x), "%d/%m/%y"))
     for option, value, check, example in checks:
         try:
             if value is not None:
