@@ -82,7 +82,8 @@ class InsertPlan(WritePlan):
         self.prepare_request(context, write, terms)
         self._kind, self._targets, self._has_query = Kind.INSERT, write.targets, write.query is not None
         indexes = {column.name: index for index, column in enumerate(write.targets)}
-        self._columns = tuple(x for x in self.schema.columns if x.name in indexes or is_generated(x))
+        filled = tuple(x for x in self.schema.columns if x.name in indexes or is_generated(x))
+        self._columns = filled or self.schema.columns  # A MERGE can insert a row of nothing but NULLs.
         self._update: ConflictUpdate | None = None
         self.order = InputOrder(write, self._columns, self.returning) if write.is_ordered else None
         if write.conflict:
