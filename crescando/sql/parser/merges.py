@@ -39,8 +39,7 @@ class Merges(Writes):
         while self.key() == "when":
             clauses.append(self._when())
         self._require_reachable(clauses)
-        if self.accept("returning"):
-            args["returning"] = Node("returning", expressions=self.listed(self.output))
+        self.returning(node)
         return node
 
     def _when(self) -> Node:

@@ -25,11 +25,27 @@ class Writes(QueryParser):
         {"update": self._update, "delete": self._delete}.get(verb, self._insert)(node)
         if verb == "replace":
             node.args["alternative"] = "replace"
-        if self.accept("returning"):
-            node.args["returning"] = Node("returning", expressions=self.listed(self.output))
+        self.returning(node)
         if node.key != "insert" and not self.is_postgres:
             self.refuse("order by", "limit", hint=f"select the rows of the {verb.upper()} in a subquery")
         return node
+
+    def returning(self, write: Node) -> None:
+        """Read the RETURNING clause of a write, if it has one."""
+        if not self.accept("returning"):
+            return
+        clause = write.args["returning"] = Node("returning")
+        if self.is_postgres and self.accept("with"):
+            self.enclosed(lambda: self.listed(lambda: self._version_alias(clause)))
+        clause.args["expressions"] = self.listed(self.output)
+
+    def _version_alias(self, clause: Node) -> None:
+        """Read ``OLD AS name`` or ``NEW AS name``."""
+        start, version = self.peek().start, self.expect("old", "new")
+        if version in clause.args:
+            raise self.failure(f"{version.upper()} cannot be specified multiple times", start)
+        self.expect("as")
+        clause.args[version] = self.identifier()
 
     def _insert(self, node: Node) -> None:
         args = node.args

@@ -12,7 +12,7 @@ from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.values import Value
 from crescando.sql.postgres.writes import WriteBinder, inserted_columns, target_columns
-from crescando.sql.tree import MERGE_ACTION, Match, Node, function, identifier
+from crescando.sql.tree import MERGE_ACTION, Match, Node, function, identifier, literal
 
 
 class StatementBinder(WriteBinder):
@@ -69,6 +69,14 @@ class StatementBinder(WriteBinder):
                 expressions=[each.bare or each.node for each in values],
             )
         return Node("when", clause.start, clause.value, where=condition, this=bound)
+
+    def _lacks_version(
+        self, write: Node, schema: TableSchema, alias: str, version: str, position: int
+    ) -> Node:
+        if write.key != "merge":
+            return super()._lacks_version(write, schema, alias, version, position)
+        action = "INSERT" if version == "old" else "DELETE"
+        return Node("eq", this=function(MERGE_ACTION), expression=literal(action))
 
     def call(self, node: Node) -> Value:
         """See `ScalarBinder.call`."""

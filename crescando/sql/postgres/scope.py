@@ -71,6 +71,8 @@ class Scope:
     """The aliases of the items that an outer join can leave without a row."""
     marked: dict[str, list[Value]] = field(default_factory=dict)
     """The columns of the optional items that need the column `PRESENT`, by label."""
+    absences: dict[str, Callable[[int], Node]] = field(default_factory=dict)
+    """For ``old`` and ``new`` in RETURNING, the condition that there is no such row, given a position."""
     functions: set[str] = field(default_factory=set)
     """The aliases of functions with one column, which stand for its value."""
     catalogs: dict[str, int] = field(default_factory=dict)
@@ -216,7 +218,9 @@ class Scope:
         if alias in owner.functions:
             return replace(owner.tables[alias][0], name=alias)
         columns, absence = owner.tables[alias], literal(False)
-        if alias in owner.optional:
+        if alias in owner.absences:
+            absence = owner.absences[alias](position)
+        elif alias in owner.optional:
             absence = Node("is", this=owner._witness(alias), expression=NULL.node)
         return replace(Value.of(RECORD, alias, columns), absence=absence)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -31,11 +31,12 @@ from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN, type_of
 from crescando.sql.postgres.values import Value, assigned, required, resolved, scalar
 from crescando.sql.printer import printed
-from crescando.sql.tree import Node, identifier
+from crescando.sql.tree import Node, identifier, literal
 
 _DEFAULT = Value(Node("default"), UNKNOWN)
 _CELL = re.compile(rf"[nN]?({STRING})|(-?[0-9.]++)|(\w++)")
 _FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>{POSTGRES_ROW})", re.ASCII)
+_VERSIONS = ("old", "new")
 _WORDS = {"null": None, "true": True, "false": False}
 
 
@@ -65,6 +66,7 @@ class WriteBinder(SelectBinder):
         if "returning" in node.args:
             if node.key == "insert" and xmax.XMAX not in schema.column_names:
                 self._inserted = _Inserted(node, schema, alias, self.scope)
+            self._add_versions(node, schema, alias)
             outputs, stars = self.outputs(node.args["returning"].expressions)
             outputs = list(map(scalar, outputs))
             items = select_list(outputs, () if self.scope.marked else stars)
@@ -72,6 +74,34 @@ class WriteBinder(SelectBinder):
         if self.scope.marked:
             tree.args["sources"] = with_presence(clauses["sources"], self.scope)
         return tree, outputs
+
+    def _add_versions(self, write: Node, schema: TableSchema, alias: str) -> None:
+        """Let RETURNING name the old and the new row, in a level that the write's own tables hide."""
+        own, versions = self.scope, Scope(self.scope.parent)
+        clause = write.args["returning"]
+        chosen = {version: clause.args[version] for version in _VERSIONS if version in clause.args}
+        for version in [*chosen, *(each for each in _VERSIONS if each not in chosen)]:
+            name = chosen[version].name if version in chosen else version
+            is_taken = name in own.tables or name in versions.tables
+            if version in chosen and is_taken:
+                problem = f'table name "{name}" specified more than once'
+                raise PostgresError("42712", problem, position=position_of(chosen[version]))
+            if version in chosen and version in own.labels.values():  # The store knows only these names.
+                what = f'an alias for {version.upper()} in a write with a table that is called "{version}"'
+                raise unsupported(what, "Give the table another alias.", position_of(chosen[version]))
+            if not is_taken:
+                versions.labels[name], versions.tables[name] = version, _version_columns(schema, version)
+                versions.absences[name] = partial(self._lacks_version, write, schema, alias, version)
+        own.parent = versions
+
+    def _lacks_version(
+        self, write: Node, schema: TableSchema, alias: str, version: str, position: int
+    ) -> Node:
+        """Return the condition that a returned row has no old or no new version."""
+        if (write.key, version) not in (("insert", "old"), ("delete", "new")):
+            return literal(False)
+        is_absent = xmax.is_inserted(write, schema, alias, position) if version == "old" else literal(True)
+        return Node("paren", this=is_absent)  # `Value.absence` takes any literal for false.
 
     def _clauses(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         """Bind the clauses before RETURNING, and enter the scope of that."""
@@ -281,6 +311,12 @@ def inserted_columns(insert: Node, targets: list[ColumnDef], width: int) -> list
     if width < len(insert.columns):
         raise PostgresError("42601", "INSERT has more target columns than expressions")
     return targets[:width]
+
+
+@lru_cache(maxsize=256)
+def _version_columns(schema: TableSchema, version: str) -> list[Value]:
+    """Return the columns of ``old`` or ``new``, all of which are NULL where that row does not exist."""
+    return Scope().add(version, [replace(each, is_required=False) for each in columns_of(schema)])
 
 
 def _cell(string: str, digits: str, word: str) -> object:

@@ -16,11 +16,14 @@ _KEYLESS_SOURCES = (
 
 
 class MergeScenario(Scenario):
-    """`has_additions` enables what PostgreSQL 17 has added: RETURNING and WHEN NOT MATCHED BY SOURCE."""
+    """`has_additions` enables what PostgreSQL 17 has added: RETURNING and WHEN NOT MATCHED BY SOURCE.
 
-    def __init__(self, seed, *, has_additions):
+    `has_versions` enables the ``old`` and ``new`` of PostgreSQL 18.
+    """
+
+    def __init__(self, seed, *, has_additions, has_versions=False):
         super().__init__(seed)
-        self._has_additions = has_additions
+        self._has_additions, self._has_versions = has_additions, has_versions
 
     def statement(self):
         while True:
@@ -49,6 +52,8 @@ class MergeScenario(Scenario):
     def _returning(self, *lists):
         if not self._has_additions or self._random.random() < 0.4:
             return ""
+        if self._has_versions:
+            lists += "old.*, new.*", "merge_action(), new.n - old.n, old IS NULL"
         return f"RETURNING {self._random.choice(lists)}"
 
     def _on_items(self):

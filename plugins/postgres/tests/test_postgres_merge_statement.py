@@ -27,7 +27,8 @@ ISOLATION_LEVELS = "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"
 
 
 def play(seed, ours, theirs, *, in_transactions):
-    scenario = MergeScenario(seed, has_additions=theirs.info.server_version >= 170_000)
+    version = theirs.info.server_version
+    scenario = MergeScenario(seed, has_additions=version >= 170_000, has_versions=version >= 180_000)
 
     def execute(statement):
         ours.execute(statement)
