@@ -159,6 +159,12 @@ class Executor:
             else:
                 self.portals.discard(name)
 
+    def _close_portals_of_subtransaction(self) -> None:
+        """After ROLLBACK TO, close the portals opened since the savepoint, whose rows may be rolled back."""
+        for name, portal in list(self.portals.items.items()):
+            if self.transaction.is_in_subtransaction(portal.n_savepoints):
+                self.portals.discard(name)
+
     def close_unused_streams(self) -> None:
         """Between statements, close the large results that no portal can still read."""
         is_lost = self.transaction.is_failed and not self.transaction.has_savepoints
@@ -476,6 +482,8 @@ class Executor:
                 return Result("SET CONSTRAINTS")
             case Control(verb, savepoint):
                 await transaction.savepoint(tag := verb.upper().removesuffix(" TO"), savepoint)
+                if verb == "rollback to":
+                    self._close_portals_of_subtransaction()
                 return Result(tag)
             case commands.Set(tag, assignments, is_local):
                 if is_local and not is_in_block:
@@ -654,7 +662,7 @@ class Executor:
         self, command: commands.Declare, outer: Plan, parameters: tuple[Any, ...], is_last: bool
     ) -> None:
         plan = _only_query(await self.planner.prepare(command.text, outer.parameter_oids))
-        portal = Portal(plan, (), (int(command.is_binary),), plan.size)
+        portal = Portal(plan, (), (int(command.is_binary),), plan.size, self.transaction.n_savepoints)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
         portal.result = await self.run(plan, parameters, is_last)
         if portal.result.pages is not None and command.can_scroll:

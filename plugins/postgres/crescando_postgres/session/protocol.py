@@ -555,7 +555,9 @@ class Session:
         )
         if result_formats[1:] and (fields := self._executor.fields(plan)):
             messages.expand_formats(result_formats, len(fields))
-        portal = Portal(plan, parameters, result_formats, size + len(plan.text))
+        portal = Portal(
+            plan, parameters, result_formats, size + len(plan.text), self._transaction.n_savepoints
+        )
         if not statement and self._declared is not None and plan.translated.used:
             portal.source = self._declared, bind
         self._executor.portals.add(name, portal)

@@ -108,6 +108,8 @@ class Portal(msgspec.Struct, eq=False):
     parameters: tuple[Any, ...]
     formats: tuple[int, ...]
     size: int
+    n_savepoints: int
+    """The value of `Transaction.n_savepoints` when the portal was opened."""
     result: Result | None = None
     source: tuple[tuple[int, ...], Bind] | None = None
     """The declared types and the Bind message, while the client has seen no type that was inferred."""

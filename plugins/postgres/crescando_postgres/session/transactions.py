@@ -28,6 +28,8 @@ _COPY_REMAINS = "a COPY that was too large for a transaction took effect at once
 
 class _Savepoint(NamedTuple):
     name: str
+    number: int
+    """The value of `Transaction.n_savepoints` once this savepoint was established."""
     settings: State
     is_read_only: bool
     n_irreversible: int
@@ -47,6 +49,9 @@ class Transaction:
         Whether the store's transaction has begun.
     has_queried : bool
         Whether a statement has read or written, which fixes the isolation level.
+    n_savepoints : int
+        How many savepoints the session has ever established. A portal records it, since a depth would not
+        distinguish a released savepoint from its successor.
     """
 
     def __init__(
@@ -62,6 +67,7 @@ class Transaction:
         self._settings, self._warn, self._interrupts = settings, warn, interrupts
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
+        self.n_savepoints = 0
         self._irreversible: list[str] = []
         """The warning for each change that no rollback undoes."""
         self.is_open, self.activity = False, Activity()
@@ -94,6 +100,10 @@ class Transaction:
     def has_savepoints(self) -> bool:
         """Whether a subtransaction is open."""
         return bool(self._savepoints)
+
+    def is_in_subtransaction(self, n_savepoints: int) -> bool:
+        """Return whether the moment at which `n_savepoints` had a value follows the innermost savepoint."""
+        return bool(self._savepoints) and n_savepoints >= self._savepoints[-1].number
 
     def modes(self) -> dict[str, str]:
         """Return the settings that describe the transaction."""
@@ -216,7 +226,10 @@ class Transaction:
                 raise PgError("54000", f"a transaction can have at most {SAVEPOINTS_MAX:,} savepoints")
             await self._if_open("savepoint", len(stack))
             counts = len(self._irreversible), len(self._locks.transactional)
-            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, *counts))
+            self.n_savepoints += 1
+            stack.append(
+                _Savepoint(name, self.n_savepoints, self._settings.state, self.is_read_only, *counts)
+            )
             return
         depth = next((at for at in reversed(range(len(stack))) if stack[at].name == name), None)
         if depth is None:
