@@ -15,7 +15,8 @@ ALL = ("",)
 """The column list ``*``. No column has an empty name."""
 
 _BOOLEANS = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
-_STRING_OPTIONS = ("format", "delimiter", "null", "quote", "escape", "encoding")
+_OLD_STRING_OPTIONS = ("delimiter", "null", "quote", "escape", "encoding")
+_STRING_OPTIONS = (*_OLD_STRING_OPTIONS, "format", "default", "on_error", "log_verbosity", "reject_limit")
 _COLUMN_OPTIONS = ("force_quote", "force_not_null", "force_null")
 
 
@@ -39,6 +40,12 @@ class Copy:
     force_null: tuple[str, ...] = ()
     schema: str = ""
     database: str = ""
+    default: bytes | None = None
+    """The field that stands for its column's default."""
+    skips_errors: bool = False
+    """Whether ``ON_ERROR ignore`` skips the rows whose values cannot be converted."""
+    reject_limit: int | None = None
+    log_verbosity: str = "default"
 
     @property
     def is_binary(self) -> bool:
@@ -124,6 +131,8 @@ def _option(cursor: Cursor) -> tuple[str, object]:
         return name, cursor.enclosed(lambda: _names(cursor))
     if cursor.accept("*"):
         return name, ALL
+    if sign := cursor.accept("-", "+"):
+        return name, sign + cursor.value_of("number")
     return name, None if cursor.peek().kind == "operator" else folded("quoted", "string", "number")
 
 
@@ -134,7 +143,7 @@ def _old_option(cursor: Cursor) -> tuple[str, object] | None:
         return "format", name
     if name := cursor.accept("header", "freeze"):
         return name, None
-    if name := cursor.accept(*_STRING_OPTIONS[1:]):
+    if name := cursor.accept(*_OLD_STRING_OPTIONS):
         cursor.accept("as")
         return name, cursor.value_of("string")
     return None
@@ -161,12 +170,14 @@ def _checked(options: dict[str, Any], is_in: bool) -> dict[str, Any]:
     _boolean(options, "freeze")
     matches_header = str(options.get("header")).lower() == "match"
     has_header, is_csv = matches_header or _boolean(options, "header"), form == "csv"
-    if form == "binary" and (given := [name for name in ("delimiter", "null") if name in options]):
+    if form == "binary" and (given := [name for name in ("delimiter", "null", "default") if name in options]):
         raise PostgresError("42601", f"cannot specify {given[0].upper()} in BINARY mode")
     if form == "binary" and has_header:
         raise PostgresError("0A000", "cannot specify HEADER in BINARY mode")
     if matches_header and not is_in:
         raise PostgresError("0A000", 'cannot use "match" with HEADER in COPY TO')
+    if "default" in options and not is_in:
+        raise PostgresError("0A000", "COPY DEFAULT cannot be used with COPY TO")
     for name in ("quote", "escape", *_COLUMN_OPTIONS):
         if name in options and not is_csv:
             raise PostgresError("0A000", f"COPY {name.replace('_', ' ')} available only in CSV mode")
@@ -180,13 +191,49 @@ def _checked(options: dict[str, Any], is_in: bool) -> dict[str, Any]:
         "has_header": has_header,
         "matches_header": matches_header,
         **_characters(options, is_csv),
+        **_error_handling(options, is_in),
         **{name: options.get(name, ()) for name in _COLUMN_OPTIONS},
     }
 
 
+def _error_handling(options: dict[str, Any], is_in: bool) -> dict[str, Any]:
+    if "on_error" in options and not is_in:
+        raise PostgresError("22023", "COPY ON_ERROR cannot be used with COPY TO")
+    skips_errors = _choice(options, "on_error", ("stop", "ignore")) == "ignore"
+    if skips_errors and options.get("format") == "binary":
+        raise PostgresError("42601", "only ON_ERROR STOP is allowed in BINARY mode")
+    limit = _reject_limit(options["reject_limit"]) if "reject_limit" in options else None
+    if limit and not skips_errors:
+        raise PostgresError("22023", "COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE")
+    verbosity = _choice(options, "log_verbosity", ("default", "verbose", "silent"))
+    return {"skips_errors": skips_errors, "reject_limit": limit, "log_verbosity": verbosity}
+
+
+def _choice(options: dict[str, Any], name: str, choices: tuple[str, ...]) -> str:
+    """Return the value of an option that is one of `choices`, by default the first."""
+    value: str = options.get(name, choices[0])
+    if value.lower() not in choices:
+        hint = f"Use one of: {', '.join(choices)}."
+        raise PostgresError("22023", f'COPY {name.upper()} "{value:.100}" not recognized', hint=hint)
+    return value.lower()
+
+
+def _reject_limit(value: str) -> int:
+    if not re.fullmatch(r"\s*[+-]?\d{1,100}\s*", value, re.ASCII):
+        raise PostgresError("22P02", f'invalid input syntax for type bigint: "{value:.100}"')
+    limit = int(value)
+    if limit >= 1 << 63:
+        raise PostgresError("22003", f'value "{value}" is out of range for type bigint')
+    if limit <= 0:
+        raise PostgresError("22023", f"REJECT_LIMIT ({limit}) must be greater than zero")
+    return limit
+
+
 def _characters(options: dict[str, Any], is_csv: bool) -> dict[str, bytes]:
     delimiter = options.get("delimiter", "," if is_csv else "\t").encode()
-    null = options.get("null", "" if is_csv else "\\N").encode()
+    markers = {"null": options.get("null", "" if is_csv else "\\N").encode()}
+    if "default" in options:
+        markers["default"] = options["default"].encode()
     quote = options.get("quote", '"').encode()
     found = {"delimiter": delimiter, "quote": quote, "escape": options.get("escape", quote.decode()).encode()}
     for name, value in found.items():
@@ -194,14 +241,19 @@ def _characters(options: dict[str, Any], is_csv: bool) -> dict[str, bytes]:
             raise PostgresError("0A000", f"COPY {name} must be a single one-byte character")
         if value in b"\r\n":
             raise PostgresError("22023", f"COPY {name} cannot be newline or carriage return")
-    if b"\r" in null or b"\n" in null:
-        raise PostgresError("22023", "COPY null representation cannot use newline or carriage return")
+    for name, marker in markers.items():
+        if b"\r" in marker or b"\n" in marker:
+            raise PostgresError("22023", f"COPY {name} representation cannot use newline or carriage return")
     if not is_csv and re.match(rb"[\\.a-z0-9]", delimiter):
         raise PostgresError("22023", f'COPY delimiter cannot be "{delimiter.decode()}"')
     if is_csv and delimiter == quote:
         raise PostgresError("22023", "COPY delimiter and quote must be different")
-    if delimiter in null:
-        raise PostgresError("0A000", "COPY delimiter must not appear in the NULL specification")
-    if is_csv and quote in null:
-        raise PostgresError("0A000", "CSV quote character must not appear in the NULL specification")
-    return {**found, "null": null}
+    for name, marker in markers.items():
+        place = f"the {name.upper()} specification"
+        if delimiter in marker:
+            raise PostgresError("0A000", f"COPY delimiter must not appear in {place}")
+        if is_csv and quote in marker:
+            raise PostgresError("0A000", f"CSV quote character must not appear in {place}")
+    if markers["null"] == markers.get("default"):
+        raise PostgresError("0A000", "NULL specification and DEFAULT specification cannot be the same")
+    return found | markers

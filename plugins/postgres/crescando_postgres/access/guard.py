@@ -169,7 +169,8 @@ class Guard:
         rights, self._written = self.rights, table.name
         rights.require_schema(table.namespace)
         rights.require(of_entry(rights.catalog.get(table.name, table)), "a")
-        Check(rights).defaults(table, {each.name for each in table.columns if each not in columns})
+        supplied = columns if copy.default is None else []
+        Check(rights).defaults(table, {each.name for each in table.columns if each not in supplied})
         await start()
         if (await find_table(self._store, copy, path))[0] != table:
             raise concurrent_ddl()

@@ -6,7 +6,7 @@ which applies all of PostgreSQL's rules and finds the row of an error.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from numpy.typing import NDArray
 
 from crescando import ColumnDef, TableSchema
 from crescando.client.data.arrow import marked_normal
@@ -21,9 +22,9 @@ from crescando.sql.column_input import is_json
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.inputs import BOOLEANS
-from crescando.sql.postgres.inputs.invalid import quoted
 from crescando_postgres.copy.fitting import field_reader
-from crescando_postgres.copy.splitting import Block
+from crescando_postgres.copy.rejections import Failure, Rejections
+from crescando_postgres.copy.splitting import Absent, Block, Field, missing_data
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
 from crescando_postgres.types.stored import fits_arrow
@@ -40,39 +41,63 @@ _FLOATS = {
 """Numbers that can neither overflow nor underflow."""
 
 
-class _FieldError(Exception):
-    def __init__(self, row: int, error: PgError, place: str) -> None:
-        super().__init__()
-        self.row, self.error, self.place = row, error, place
-
-
 class Converter:
-    """Converts the blocks of one COPY."""
+    """Converts the blocks of one COPY.
 
-    def __init__(self, copy: Copy, table: TableSchema, columns: Sequence[ColumnDef]) -> None:
+    `evaluate_default` returns a number of values of a column's default, as fields in the text format.
+    """
+
+    def __init__(
+        self,
+        copy: Copy,
+        table: TableSchema,
+        columns: Sequence[ColumnDef],
+        evaluate_default: Callable[[ColumnDef, int], list[bytes | None]],
+        rejections: Rejections,
+    ) -> None:
         self._table, self._names = table.local_name, [column.name for column in columns]
+        self._copy, self._evaluate_default, self._rejections = copy, evaluate_default, rejections
         forced = (copy.forced(option, self._names) for option in ("force_not_null", "force_null"))
-        self._columns = list(map(partial(_Column, copy), columns, *forced))
+        self._columns = list(map(partial(ColumnConverter, copy), columns, *forced))
         required = (
             x.name for x in table.columns if not (x.nullable or x.default or x.identity or x.generated)
         )
         self._omitted = sorted(set(required) - set(self._names))
 
     def convert(self, block: Block) -> pa.Table:
-        """Return a block's rows, or raise the error of its first invalid field."""
-        arrays = []
-        failures = [_FieldError(0, _null_error(self._table, name), "") for name in self._omitted]
+        """Return the rows of a block that are not skipped, or raise the error of its first invalid row."""
+        arrays, failures = [], list[Failure]()
+        n_rows = len(block.columns[0])
+        for name in self._omitted:
+            failures += (Failure(row, _null_error(self._table, name)) for row in range(n_rows))
         for column, fields in zip(self._columns, block.columns, strict=True):
-            try:
-                array = column.convert(fields)
-                arrays.append(marked_normal(array) if column.is_json else array)
-            except _FieldError as failure:
-                failures.append(failure)
-        if failures:
-            first = min(failures, key=lambda each: each.row)
-            first.error.context = f"COPY {self._table}, line {block.line_of(first.row)}{first.place}"
-            raise first.error
+            array, failed = column.convert(fields)
+            arrays.append(array)
+            failures += failed
+        is_kept = np.ones(n_rows, np.bool_)
+        is_kept[self._rejections.skipped_rows(failures, block.line_of)] = False
+        for at, (column, fields) in enumerate(zip(self._columns, block.columns, strict=True)):
+            if self._copy.default is not None and not isinstance(fields, pa.Array):
+                rows = np.flatnonzero(is_kept & [each is Absent.DEFAULT for each in fields])
+                arrays[at] = self._with_defaults(column, arrays[at], rows, block)
+            if failures:
+                arrays[at] = arrays[at].filter(pa.array(is_kept))
+            if column.is_json:
+                arrays[at] = marked_normal(arrays[at])
         return pa.table(arrays, self._names)
+
+    def _with_defaults(
+        self, column: ColumnConverter, array: pa.Array, rows: NDArray[np.intp], block: Block
+    ) -> pa.Array:
+        """Return a column with its default in some rows. The store generates an identity value for NULL."""
+        if column.definition.identity or not len(rows):
+            return array
+        defaults, failures = column.convert_each(self._evaluate_default(column.definition, len(rows)))
+        if failures:
+            raise self._rejections.error_of(failures[0], block.line_of(int(rows[failures[0].row])))
+        sources = np.arange(len(array))
+        sources[rows] = len(array) + np.arange(len(rows))
+        return pa.concat_arrays([array, defaults]).take(sources)
 
 
 def _null_error(table: str, column: str) -> PgError:
@@ -80,51 +105,78 @@ def _null_error(table: str, column: str) -> PgError:
     return PgError("23502", message, table=table, column=column)
 
 
-class _Column:
-    def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
-        self._copy, self._column, self._field = copy, column, field_of(column)
+class ColumnConverter:
+    """Converts the fields of one column."""
+
+    def __init__(
+        self, copy: Copy, column: ColumnDef, force_not_null: bool = False, force_null: bool = False
+    ) -> None:
+        self._copy, self.definition, self._field = copy, column, field_of(column)
         self.is_json = is_json(column)
         self._force_not_null, self._force_null = force_not_null, force_null
         kind = column.type.descriptor.arrow(pa) if fits_arrow(column.type) else pa.string()
         self._type = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}.get(kind, kind)
 
-    def convert(self, fields: Sequence[bytes | None] | pa.Array) -> pa.Array:
+    def convert(self, fields: Sequence[Field] | pa.Array) -> tuple[pa.Array, list[Failure]]:
+        """Return the values and the failures; see `convert_each`."""
         if isinstance(fields, pa.Array):
             if self._force_not_null or self._force_null:
                 fields = pa.array(self._forced(fields.to_pylist()), fields.type)
-            if self._column.nullable or not fields.null_count:
+            if self.definition.nullable or not fields.null_count:
                 with suppress(pa.ArrowInvalid):
                     if (array := self._convert_at_once(fields)) is not None:
-                        return array
-            return self._convert_each(fields.to_pylist())
-        return self._convert_each(self._forced(fields))
+                        return array, []
+            return self.convert_each(fields.to_pylist())
+        return self.convert_each(self._forced(fields))
 
-    def _forced(self, fields: Sequence[bytes | None]) -> Sequence[bytes | None]:
+    def _forced(self, fields: Sequence[Field]) -> Sequence[Field]:
         if not (self._force_not_null or self._force_null):
             return fields
         null = self._copy.null
         unquoted, in_quotes = null if self._force_not_null else None, None if self._force_null else null
         return [unquoted if each is None else in_quotes if each == null else each for each in fields]
 
-    def _convert_each(self, fields: Sequence[bytes | None]) -> pa.Array:
-        decode, name = field_reader(self._column, self._copy.is_binary), self._column.name
+    def convert_each(self, fields: Sequence[Field]) -> tuple[pa.Array, list[Failure]]:
+        """Convert field by field. A default marker and an invalid field become NULL.
+
+        Unless the COPY skips rows, the conversion stops at the first invalid field.
+        """
+        decode, name = field_reader(self.definition, self._copy.is_binary), self.definition.name
         # Input often repeats a value, and the distinct fields keep the order of their first rows.
-        values: dict[bytes | None, Any] = dict.fromkeys(fields)
+        values: dict[Field, Any] = dict.fromkeys(fields)
+        errors: dict[Field, PgError] = {}
         for field in values:
             try:
-                if field is not None:
+                if isinstance(field, bytes):
                     values[field] = decode(field)
-                elif not self._column.nullable:
-                    raise _null_error(self._copy.table, name)
+                else:
+                    self._check_absence(field)
             except PgError as error:
-                shown = "" if field is None or self._copy.is_binary else field[:500].decode(errors="replace")
-                place = f", column {name}" + (f": {quoted(shown)}" if shown else "")
-                raise _FieldError(fields.index(field), error, place) from None
-        return pa.array(list(map(values.__getitem__, fields)), self._type)
+                errors[field] = error.with_traceback(None)
+                if not self._copy.skips_errors:
+                    break
+        array = pa.array(list(map(values.__getitem__, fields)), self._type)
+        if not errors:
+            return array, []
+        return array, [
+            Failure(row, errors[x], name, None if self._copy.is_binary else x)
+            for row, x in enumerate(fields)
+            if x in errors
+        ]
+
+    def _check_absence(self, field: Absent | None) -> None:
+        column = self.definition
+        if field is None and not column.nullable:
+            raise _null_error(self._copy.table, column.name)
+        if field is Absent.MISSING:
+            raise missing_data(column.name)
+        if field is Absent.DEFAULT and not (column.default or column.identity):
+            detail = f'Column "{column.name}" has no default value.'
+            raise PgError("22P04", "unexpected default marker in COPY data", detail=detail)
 
     def _convert_at_once(self, fields: pa.Array) -> pa.Array | None:
         """Convert with Arrow. Return None or raise `ArrowInvalid` unless every field has the usual form."""
-        kind, oid, typmod = self._column.type, self._field.oid, self._field.typmod
+        kind, oid, typmod = self.definition.type, self._field.oid, self._field.typmod
         if fields.null_count == len(fields):
             return pa.nulls(len(fields), self._type)
         if self._copy.is_binary and oid not in _CHARACTERS:

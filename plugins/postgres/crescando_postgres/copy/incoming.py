@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -12,6 +13,8 @@ from functools import partial
 import pyarrow as pa
 
 from crescando import (
+    Answer,
+    ColumnDef,
     Load,
     PartReceipt,
     SerializableTransaction,
@@ -21,14 +24,19 @@ from crescando import (
     WriteHandle,
     errors,
 )
+from crescando.client.execution.defaults import default_column, needs_sequence, sequence_defaults
+from crescando.client.futures.waiting import wait
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
 from crescando.transactions.load_locks import LoadLocks
+from crescando.types import Position
 from crescando_postgres.copy.conversion import Converter
+from crescando_postgres.copy.rejections import Rejections
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception
+from crescando_postgres.types import field_of, vectors
 
 _ISOLATION = "read committed"
 """At this level, an insert waits for a transaction that has written its key."""
@@ -60,7 +68,7 @@ class CopyIn:
     def __init__(
         self, session: Session, copy: Copy, *, may_join: bool = False, clock: Clock = ACTUAL
     ) -> None:
-        self._session, self._copy, self._may_join, self._clock = session, copy, may_join, clock
+        self._session, self._copy, self._may_join, self._clock = session, copy, may_join, clock.started()
         self._thread = ThreadPoolExecutor(1, "crescando-copy")
         self._running: Future[None] | None = None
         self._received, self._wanted = bytearray(), BLOCK_BYTES
@@ -77,13 +85,18 @@ class CopyIn:
         self._is_private = False
         """Whether the load belongs to the transaction."""
         self.n_rows = self._n_bytes = self._n_staged = self.n_columns = 0
+        self.notices = deque[PgError]()
+        """The thread appends them, and the caller removes those that it sends."""
 
     async def start(self) -> None:
         """Find the table. The COPY belongs to the transaction that is open now, if there is one."""
         self._table, columns = await find_table(self._session, self._copy, self._clock.path)
         self._names, self.n_columns = [column.name for column in columns], len(columns)
         self._splitter = splitter(self._copy, self._names)
-        self._converter = Converter(self._copy, self._table, columns)
+        self._rejections = Rejections(self._copy, self._table.local_name, self.notices.append)
+        self._converter = Converter(
+            self._copy, self._table, columns, self._evaluate_default, self._rejections
+        )
         self._overrides_identity = any(each.identity and each.identity.is_always for each in columns)
         self._transaction = self._session.current_transaction
 
@@ -103,7 +116,16 @@ class CopyIn:
         await self.prepare()
         if self._transaction is None:
             await self.commit()
+        self.report_omissions()
         return self.n_rows
+
+    def report_omissions(self) -> None:
+        """After the last step, add the notices about the input that was not loaded."""
+        self._rejections.report_total()
+        if self._splitter.has_ignored_data:
+            message = f"COPY ignored the data after the end-of-copy marker in line {self._splitter.line}"
+            hint = "Remove the line \\. to load the rows after it."
+            self.notices.append(PgError("01000", message, hint=hint, severity="WARNING"))
 
     async def _submit(self, is_last: bool) -> None:
         await self._wait()
@@ -182,7 +204,22 @@ class CopyIn:
         if self.n_rows and not (is_small or self._is_over):
             self._stage()
 
+    def _evaluate_default(self, column: ColumnDef, n_rows: int) -> list[bytes | None]:
+        if needs_sequence(column):
+            dispatcher = (self._transaction or self._session)._dispatcher
+            steps = sequence_defaults(dispatcher.backend, {column: n_rows}, dispatcher.home.current_values)
+            values = wait(steps, dispatcher.timeout_s, what="nextval()", flush=dispatcher.backend.flush)[
+                column.name
+            ]
+        else:
+            values = default_column(column, n_rows)
+        answer = Answer.of(Position(0), (column.name,), (values,))
+        fields: list[bytes | None] = vectors.encode_column(answer, field_of(column), False, "").to_pylist()
+        return fields
+
     def _add(self, rows: pa.Table) -> None:
+        if not len(rows):
+            return
         self._held.append(rows)
         self.n_rows += len(rows)
         self._n_bytes += _stored_bytes(rows)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from enum import Enum, auto
+from functools import cache
 from typing import NamedTuple
 
 import numpy as np
@@ -25,25 +26,43 @@ ROW_BYTES_MAX = 64 << 20
 ARROW_BYTES_MIN = 1 << 13
 """The size of a block from which Arrow's reader repays its fixed cost."""
 
-Fields = list[bytes | None]
-
 _INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
+
+
+class Absent(Enum):
+    """Why a field has neither a value nor NULL."""
+
+    DEFAULT = auto()
+    """It is the marker of the option DEFAULT."""
+    MISSING = auto()
+    """Its row is too short. That is no error if ``ON_ERROR ignore`` skips the row for an earlier field."""
+
+
+Field = bytes | Absent | None
 
 
 class Block(NamedTuple):
     """Consecutive rows as columns of undecoded fields; `line_of` gives the line number of a row."""
 
-    columns: Sequence[Sequence[bytes | None] | pa.Array]
+    columns: Sequence[Sequence[Field] | pa.Array]
     line_of: Callable[[int], int]
 
 
 class Splitter:
-    """The base class of the formats. `line` is the number of the first line that has not been returned."""
+    """The base class of the formats.
+
+    Attributes
+    ----------
+    line : int
+        The number of the first line that has not been returned.
+    has_ignored_data : bool
+        Whether anything but white space has followed the end marker of the text format.
+    """
 
     def __init__(self, copy: Copy, names: Sequence[str]) -> None:
         self._copy, self._names = copy, names
         self._rest, self._is_ended = b"", False
-        self.line = 1
+        self.line, self.has_ignored_data = 1, False
 
     @property
     def n_pending(self) -> int:
@@ -70,6 +89,11 @@ def _malformed(message: str, hint: str = "") -> PgError:
     return PgError("22P04", message, hint=hint)
 
 
+def missing_data(column: str) -> PgError:
+    """Return the error of a row that ends before a column."""
+    return _malformed(f'missing data for column "{column}"')
+
+
 def _too_long() -> PgError:
     message = f"a row of COPY data is longer than {ROW_BYTES_MAX >> 20} MiB"
     return PgError("54000", message, hint="Check the format, and look for a quote that is not closed.")
@@ -85,34 +109,54 @@ class _Lines(Splitter):
         self._row = re.compile(rb"(?:[^%b\r\n]++|%b)*+" % (re.escape(special), protected), re.DOTALL)
         separators = re.escape(special + copy.delimiter)
         self._field = re.compile(rb"(?:[^%b]++|%b)*+" % (separators, protected), re.DOTALL)
+        self._markers: dict[bytes, Field] = {copy.null: None}
+        if copy.default is not None:
+            self._markers[copy.default] = Absent.DEFAULT
 
     def _split(self, is_last: bool) -> Iterator[Block]:
-        data = b"" if self._is_ended else self._rest
+        data = self._rest
+        if self._is_ended:
+            self._ignore(data)
+            return
         if not self._newline:
             end = _end(self._row, data, 2 if data.startswith(b"\\.") else 0)
             if not is_last and (end + 1 >= len(data) or data[end] not in b"\r\n"):
                 return
             self._newline = next((each for each in (b"\r\n", b"\r") if data.startswith(each, end)), b"\n")
         newline = self._newline
-        if is_last and self._complete(data) < len(data):
-            data += newline
         start, end = 0, self._complete(data)
+        if is_last and end < len(data) and not re.match(self._end_marker(), data[end:]):
+            data += newline
+            if data[_end(self._row, data, end) :] == newline:
+                end = len(data)
         if self._has_header and end:
             start = _end(self._row, data, 0) + len(newline)
             self._check_header(data[: start - len(newline)])
             self._has_header, self.line = False, self.line + data.count(newline, 0, start)
         if end > start:
             yield from self._block(data[start:end])
-        self._is_ended = self._is_ended or data.startswith(b"\\." + newline, end)
-        self._rest = b"" if self._is_ended else data[end:]
-        if self._rest:
+        self._rest = data[end:]
+        if marker := re.match(self._end_marker(), self._rest):
+            # In CSV, the line stays pending, since further input would make it a row.
+            if self._copy.format == "text":
+                self._is_ended = True
+                self._ignore(self._rest[marker.end() :])
+        elif self._rest:
             self._check_rest(is_last)
+
+    def _end_marker(self) -> bytes:
+        """Return the pattern of the line that ends the data."""
+        raise NotImplementedError
+
+    def _ignore(self, data: bytes) -> None:
+        self.has_ignored_data |= bool(data.strip())
+        self._rest = b""
 
     def _complete(self, data: bytes) -> int:
         """Return the end of the complete rows before the end marker, if there is one."""
         if self._newline == b"\n" and not any(each in data for each in (self._special, b"\\", b"\r")):
             return data.rfind(b"\n") + 1
-        rows = rb"(?:(?!\\\.%b)%b%b)*+" % (self._newline, self._row.pattern, self._newline)
+        rows = rb"(?:(?!%b)%b%b)*+" % (self._end_marker(), self._row.pattern, self._newline)
         return _end(re.compile(rows, re.DOTALL), data, 0)
 
     def _check_rest(self, is_last: bool) -> None:
@@ -130,7 +174,7 @@ class _Lines(Splitter):
     def _check_header(self, row: bytes) -> None:
         if not self._copy.matches_header:
             return
-        fields = self._fields(row)
+        fields = [self._copy.default if isinstance(x, Absent) else x for x in self._fields(row)]
         if len(fields) != len(self._names):
             raise _malformed(f"wrong number of fields in header line: expected {len(self._names)}")
         for number, (field, name) in enumerate(zip(fields, self._names, strict=True), 1):
@@ -150,15 +194,25 @@ class _Lines(Splitter):
     def _block(self, block: bytes) -> Iterator[Block]:
         first, count = self.line, len(self._names)
 
+        @cache
+        def lines() -> list[int]:
+            found = [first]
+            for start, end in self._rows(block):
+                found.append(found[-1] + block.count(self._newline, start, end) + 1)
+            return found
+
         def line_of(row: int) -> int:
-            return first + block.count(self._newline, 0, next(islice(self._rows(block), row, None))[0])
+            return lines()[row]
 
         if len(block) >= ARROW_BYTES_MIN and (columns := self._read_with_arrow(block)):
             yield Block(columns, line_of)
         else:
-            rows: list[Fields] = []
+            rows: list[list[Field]] = []
             for start, end in self._rows(block):
-                if len(fields := self._fields(block[start:end])) != count:
+                fields = self._fields(block[start:end])
+                if self._copy.skips_errors:
+                    fields += [Absent.MISSING] * (count - len(fields))
+                if len(fields) != count:
                     break
                 rows.append(fields)
             if rows:
@@ -167,19 +221,20 @@ class _Lines(Splitter):
                 self.line = line_of(len(rows))
                 if len(fields) > count:
                     raise _malformed("extra data after last expected column")
-                raise _malformed(f'missing data for column "{self._names[len(fields)]}"')
+                raise missing_data(self._names[len(fields)])
         self.line = first + block.count(self._newline)
 
-    def _fields(self, row: bytes) -> Fields:
+    def _fields(self, row: bytes) -> list[Field]:
         """Split a row. It stops at the first field too many, since a wrong row may have millions."""
-        null, count = self._copy.null, len(self._names)
+        markers, count = self._markers, len(self._names)
         if self._special not in row:
-            return [None if raw == null else raw for raw in row.split(self._copy.delimiter, count)]
-        fields: Fields = []
+            return [markers.get(raw, raw) for raw in row.split(self._copy.delimiter, count)]
+        fields: list[Field] = []
         start = 0
         while start <= len(row) and len(fields) <= count:
             raw = row[start : _end(self._field, row, start)]
-            fields.append(None if raw == null else self._unprotected(raw) if self._special in raw else raw)
+            is_protected = self._special in raw and raw not in markers
+            fields.append(self._unprotected(raw) if is_protected else markers.get(raw, raw))
             start += len(raw) + 1
         return fields
 
@@ -188,6 +243,8 @@ class _Lines(Splitter):
         newline, is_csv = self._newline, self._copy.format == "csv"
         # Arrow drops a byte order mark, and takes an empty line for a row of empty fields.
         if block.startswith((b"\xef\xbb\xbf", newline)) or 2 * newline in block or b"\0" in block:
+            return None
+        if self._copy.default is not None and self._copy.default in block:
             return None
         if self._special in block and not self._is_regular(block):
             return None
@@ -228,6 +285,9 @@ class _Text(_Lines):
     def __init__(self, copy: Copy, names: Sequence[str]) -> None:
         super().__init__(copy, names, b"\\", rb"\\[^.]")
 
+    def _end_marker(self) -> bytes:
+        return rb"\\\.%b" % self._newline
+
     def _is_regular(self, block: bytes) -> bool:
         return not re.search(rb"\\[%b\r\n]" % re.escape(self._copy.delimiter), block)
 
@@ -254,6 +314,13 @@ class _Csv(_Lines):
         super().__init__(copy, names, copy.quote, rb"%b(?:%b)*+%b" % (quote, inside, quote))
         self._quoted = re.compile(rb"%b((?:%b)*+)%b" % (quote, inside, quote))
         self._escaped = re.compile(escaped)
+
+    def _end_marker(self) -> bytes:
+        # As in PostgreSQL 18, a line \. is a row, unless it is the last: psql before 18 sends one there.
+        if len(self._names) == 1:
+            return rb"\\\.%b\Z" % self._newline
+        # With several columns, neither it nor an empty line is a whole row.
+        return rb"\\\.[\r\n]*\Z"
 
     def _is_regular(self, block: bytes) -> bool:
         # PostgreSQL also recognizes a quote in the middle of a field.

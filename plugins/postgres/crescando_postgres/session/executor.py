@@ -434,6 +434,16 @@ class Executor:
         """Run a query that is part of another statement."""
         return await self.run(_only_query(await self.plan_alone(text)), (), is_last)
 
+    async def copy_query(self, text: str, is_last: bool) -> Result:
+        """Run the statement in ``COPY (...) TO``: a query, or a write with RETURNING."""
+        plan = await self.plan_alone(text)
+        if plan.translated.kind not in _WRITES:
+            return await self.run(_only_query(plan), (), is_last)
+        if not plan.fields:
+            raise PgError("0A000", "COPY query must have a RETURNING clause")
+        # The write needs a transaction even if it is alone, so that a COPY that fails rolls it back.
+        return await self.run(plan, (), is_last=False)
+
     async def query_table(self, copy: Copy, is_last: bool) -> Result:
         """Run the query that is equivalent to the COPY of a table."""
         table, columns = await find_table(self._store, copy, self.settings.path)

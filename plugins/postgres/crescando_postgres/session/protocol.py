@@ -699,7 +699,7 @@ class Session:
     async def _copy_out(self, copy: Copy, is_last: bool) -> str:
         executor, output = self._executor, self._output
         result = await (
-            executor.query(copy.query, is_last) if copy.query else executor.query_table(copy, is_last)
+            executor.copy_query(copy.query, is_last) if copy.query else executor.query_table(copy, is_last)
         )
         source = CopyOut(copy, result.fields, zone=self._settings.zone, styles=_styles(self._settings))
         output.write(messages.copy_out_response(len(result.fields), copy.is_binary))
@@ -716,6 +716,9 @@ class Session:
         self._interrupts.check()
         if kind == messages.COPY_DATA:
             await (self._interrupts.run(copy.feed(body)) if copy.completes_block(body) else copy.feed(body))
+            if copy.notices:
+                self._write_notices(copy)
+                await self._interrupts.run(self._output.drain())
             return
         if kind == messages.COPY_FAIL:
             raise PgError("57014", f"COPY from stdin failed: {messages.parse_copy_fail(body):.1000}")
@@ -740,6 +743,8 @@ class Session:
             if not is_last:
                 transaction.record_large_copy()
         self._activity.counts["insert"] += copy.n_rows
+        copy.report_omissions()
+        self._write_notices(copy)
         tag, self._copy = f"COPY {copy.n_rows}", None
         if self._script:
             self._script.popleft()
@@ -753,6 +758,11 @@ class Session:
         copy, self._copy, self._is_copy_done = self._copy, None, False
         if copy is not None:
             await copy.abort()
+            self._write_notices(copy)
+
+    def _write_notices(self, copy: CopyIn) -> None:
+        while copy.notices:
+            self._output.write(messages.notice_response(copy.notices.popleft()))
 
 
 async def _pages_of(result: Result) -> AsyncIterator[Rows]:

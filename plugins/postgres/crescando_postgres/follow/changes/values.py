@@ -10,14 +10,13 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando import ColumnDef, TableSchema
+from crescando import ColumnDef
 from crescando.client.data.arrow import marked_normal
 from crescando.datatypes.json import DEPTH_MAX
 from crescando.errors import StatementError
 from crescando.sql.parser.copy import Copy
-from crescando_postgres.copy.conversion import Converter
+from crescando_postgres.copy.conversion import ColumnConverter
 from crescando_postgres.copy.fitting import Step, field_reader
-from crescando_postgres.copy.splitting import Block
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
 from crescando_postgres.types.vectors import content
@@ -52,8 +51,8 @@ class UnfitValueError(Exception):
 
 
 @lru_cache(maxsize=4096)
-def _converter(column: ColumnDef) -> Converter:
-    return Converter(TEXT_FORMAT, TableSchema("", (column,), ""), [column])
+def _converter(column: ColumnDef) -> ColumnConverter:
+    return ColumnConverter(TEXT_FORMAT, column)
 
 
 @lru_cache(maxsize=4096)
@@ -78,10 +77,14 @@ def convert(column: ColumnDef, fields: Sequence[Any] | pa.Array) -> pa.Array:
         return marked_normal(array.cast(pa.large_string()))
     if column.type.descriptor.element and pc.starts_with(array, "[").true_count:
         raise UnfitValueError(column, "the subscripts of an array must start at 1")
+    converter = _converter(column)
     try:
-        return _converter(column).convert(Block([array], int)).column(0).combine_chunks()
+        values, failures = converter.convert(array)
+        if failures:
+            raise failures[0].error
     except StatementError as error:
         raise UnfitValueError(column, str(error)) from None
+    return marked_normal(values) if converter.is_json else values
 
 
 def convert_changed(column: ColumnDef, fields: Sequence[bytes | None]) -> list[Any] | pa.Array:
