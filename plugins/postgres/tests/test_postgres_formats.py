@@ -292,6 +292,9 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
         system("DROP TABLE IF EXISTS pairs")
         system("CREATE TABLE pairs (a text, b text)")
 
+    # In CSV, a marker on the last line is treated as in PostgreSQL 15, and any other as in version 18.
+    after_marker = "" if "CSV" in options.upper() and referee.info.server_version < 180_000 else "x"
+
     for _ in range(150):
         monkeypatch.setattr(incoming, "BLOCK_BYTES", rng.choice([1, 1000]))
         monkeypatch.setattr(incoming, "INSERT_BYTES_MAX", 1000)
@@ -299,7 +302,9 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
         lines = [
             delimiter.join(soup(rng, *fragments, most=2) for _ in "ab") for _ in range(rng.randint(1, 3))
         ]
-        data = (newline.join(lines) + rng.choice(["a", newline, f"{newline}\\.{newline}x"])).encode()
+        data = (
+            newline.join(lines) + rng.choice(["a", newline, f"{newline}\\.{newline}{after_marker}"])
+        ).encode()
         if "CSV" not in options.upper() and b"\\" + newline.encode()[:1] + b"\\." in data:
             continue  # PostgreSQL 15 still accepts an end marker after other data.
         expected = their_copy_in(referee, statement, data)

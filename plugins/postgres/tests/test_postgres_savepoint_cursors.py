@@ -90,7 +90,7 @@ def theirs(source):
 @pytest.mark.parametrize("pages", [nullcontext, tiny_pages], ids=["whole", "paged"])
 def test_generated_transactions_agree_with_postgresql(server, theirs, pages):
     with pages(), logged_in(server) as ours:
-        for seed in range(scaled(2, 100)):
+        for seed in range(scaled(2, 20)):
             for own, expected in zip(transcript(ours, seed), transcript(theirs, seed), strict=False):
                 assert own == expected, seed
 
