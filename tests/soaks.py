@@ -67,6 +67,11 @@ SOAKS = {
         "{python} -m tests.thresholds postgres_nested_queries --count {seeds}",
         20_000,
     ),
+    "releases": Soak(
+        "Run cursors beside writes and handovers, with earlier releases as oracles",
+        "CRESCANDO_RELEASE_SEEDS={seeds} " + PYTEST + " tests/releases/test_programs.py",
+        500,
+    ),
     "differential": Soak("Compare every engine layout with SQLite", "{python} -m tests.engine.soak"),
     "engine": Soak("Check that memory stays flat for ten minutes", "{python} -m tests.engine.churn"),
     "certificates": Soak(

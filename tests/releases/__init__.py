@@ -1,0 +1,1 @@
+"""Earlier releases as oracles and as peers, from the repository's history."""
