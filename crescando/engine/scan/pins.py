@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 from crescando.engine.base import Cancelled, Results, StreamingRead
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.memory import UNRESERVED_BYTES
-from crescando.engine.plan import ShapePlan, columns_of, terms_of
+from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
@@ -29,6 +29,7 @@ from crescando.engine.statement.shape import JoinShape, Operation, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
+from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
