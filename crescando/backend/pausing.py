@@ -14,6 +14,7 @@ from functools import partial
 from math import inf
 from threading import Event, get_ident
 from typing import Any, TypeVar
+from weakref import WeakMethod
 
 from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
@@ -65,6 +66,8 @@ class PausingBackend(ReconnectingBackend):
         self._deferred_starts: dict[Callable[[], None], int] = {}
         """The starts of pins and loads that the pause holds back, with their threads."""
         self._snapshot_read_s = -inf
+        self._streams: list[WeakMethod[Callable[[], bool]]] = []
+        """See `before_handover`. The loop's lock guards the list."""
         super().__init__(make_core, discover, loop, transport, ended)
 
     @property
@@ -73,8 +76,16 @@ class PausingBackend(ReconnectingBackend):
         return not self._pump.is_running or (super()._is_connected and not self._held)
 
     def pause(self) -> None:
-        """Begin a further pause."""
+        """Begin a further pause, in which streams take the rest of their rows."""
         self._is_excused, self._config = False, None
+        for reference in self._streams:
+            if (method := reference()) is not None and method():
+                self._snapshot_read_s = self._loop.scheduler.now_s()
+
+    def before_handover(self, method: Callable[[], bool]) -> None:
+        """See `Backend.before_handover`."""
+        with self._loop.lock:
+            self._streams = [*(each for each in self._streams if each() is not None), WeakMethod(method)]
 
     def excuse(self) -> None:
         """Continue until the next pause. New pins and loads would delay the exit further, so they lag."""
@@ -114,7 +125,7 @@ class PausingBackend(ReconnectingBackend):
 
     def disconnect(self) -> None:
         """End the client process, whose store has stopped or is about to. `wake` resolves its messages."""
-        self.pause()
+        self._is_excused, self._config = False, None
         self._was_excused = False
         self._in_doubt_until_s = min(self._in_doubt_until_s, self._deadline_s())
         self._snapshots, self._pins = [], {}

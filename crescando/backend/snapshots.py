@@ -7,7 +7,7 @@ shared, since storage keeps only the columns of that statement.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -57,6 +57,9 @@ class SnapshotRequests(OutOfBandRequests):
             self._waiters += (Waiter(Pin(tables, lease_s, is_transactional=True), promise),)
         self.hand_over(self._begin)
         return promise
+
+    def before_handover(self, method: Callable[[], bool]) -> None:
+        """Do nothing, since only a shared directory is handed over."""
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin one table, or the rows that a load has staged for it, for a single caller."""

@@ -16,7 +16,7 @@ from crescando.errors import ReadCancelledError, ReadFailedError
 from crescando.memory.pool import POOL
 from tests.cluster.test_shared import holder_process
 
-N = 5 * paging.PAGE_ROWS
+N = 4 * paging.PAGE_ROWS
 SQL = "SELECT id, s FROM t"
 ROWS = Counter((n, None if n % 5 == 0 else f"s{n % 1000}") for n in range(1, N + 1))
 
@@ -72,7 +72,6 @@ def test_a_guest_reads_ahead_only_what_it_can_hold(path, monkeypatch):
         with pytest.raises(ReadCancelledError):
             next(pages)
 
-        monkeypatch.setattr(snapshot_pages, "MEMORY_BYTES", spool.MEMORY_BYTES)
         monkeypatch.setattr(tempfile, "tempdir", str(path / "missing"))
         in_memory = store.stream(SQL)
         with monkeypatch.context() as patched:
@@ -80,6 +79,15 @@ def test_a_guest_reads_ahead_only_what_it_can_hold(path, monkeypatch):
             on_demand = store.stream(SQL)
         assert (in_memory._rest._is_ended, on_demand._rest._is_ended) == (True, False)
         assert rows_of(in_memory) == rows_of(on_demand) == ROWS
+
+
+def test_a_result_that_is_too_large_to_read_ahead_is_taken_in_a_handover(path, monkeypatch):
+    monkeypatch.setattr(snapshot_pages, "READ_AHEAD_BYTES", 1)
+    with holder_process(path) as holder, crescando.open(path, shared=True) as store:
+        stream = store.stream(SQL)
+        assert not stream._rest._is_ended
+        holder.communicate("pass\n", timeout=60)
+        assert rows_of(stream) == ROWS
 
 
 def test_the_holder_fetches_on_demand(path):

@@ -4,8 +4,9 @@ The snapshot is released after the last page. Storage preserves a read that has 
 memory of the snapshot (`roles.storage.bulk.pin_worker`), so all parts begin with the first page.
 A storage process that ends can preserve nothing, and the client therefore reads ahead:
 
-- All that it can, at once, if the snapshot may be lost without warning; see `SnapshotPages.secure`.
-- A moderate rest, in a thread, once the consumer pauses.
+- A moderate rest at once, if the snapshot may be lost without warning; see `SnapshotPages.secure`.
+- A moderate rest in a thread, once the consumer pauses.
+- Any rest up to the memory limit in a thread, before the holder of a shared directory exits.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from crescando.client.bulk.part_reader import RETRY_S, PartReader, empty_answer,
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.data.room import array_bytes
-from crescando.client.data.spool import MEMORY_BYTES, Spool
+from crescando.client.data.spool import Spool
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.futures.waiting import Deadline
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Deadline
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine import guard
 from crescando.engine.statement.ranges import intersect
@@ -51,7 +52,10 @@ PAUSE_S = 2.0
 """A consumer that requests no page for this long has paused."""
 
 READ_AHEAD_BYTES = 384 << 20
-"""The most that is read ahead in a pause for each storage process, counted as widened columns."""
+"""The size of a moderate rest for each storage process, counted as widened columns.
+
+It covers every result of version 0.6.0, which fetched them whole and allowed 256 MiB of values.
+"""
 
 
 class SnapshotPages:
@@ -75,9 +79,10 @@ class SnapshotPages:
         """Held while a page is fetched."""
         self._ahead = Spool()
         self._error: Exception | None = None
-        self._is_ended = self._has_read_ahead = self._is_fetching = False
+        self._is_ended = self._has_read_ahead = self._is_handing_over = self._is_fetching = False
         self._n_bytes, self._asked_s = 0, time.monotonic()
         self._watch()
+        dispatcher.backend.before_handover(self._on_handover)
 
     def __del__(self) -> None:
         self._snapshot.release()
@@ -117,23 +122,33 @@ class SnapshotPages:
     def secure(self, timeout_s: float) -> None:
         """After the first page, read the rest now if its snapshot may be lost without warning.
 
-        That is so if another process holds the shared directory, or if the engine cannot stream. It stops
-        at the limits of a result that is read whole: `timeout_s`, and the memory of this process.
+        That is so if another process holds the shared directory, or if the engine cannot stream. No estimate
+        decides, since one can be far too high: it stops after `timeout_s` or at `READ_AHEAD_BYTES`.
         """
         can_stream = self._is_join or any(0 < each.share_done < 1 for each in self._readers)
-        if can_stream and not self._dispatcher.backend.is_guest():
-            return
-        deadline, bytes_max = Deadline(timeout_s), host_memory.limit_bytes()
-        while not self._is_ended and deadline.left_s() and self._n_bytes < bytes_max:
-            lacks_file = self._ahead.memory_bytes > MEMORY_BYTES
-            if lacks_file and self._bytes_left() >= POOL.available_bytes():
+        if self._dispatcher.backend.is_guest() or not can_stream:
+            with suppress(ReadFailedError):  # The consumer gets it after the pages that precede it.
+                self._spool(self._read_ahead_bytes, Deadline(timeout_s), guard.GUARD.get())
+
+    def _spool(self, bytes_max: int, deadline: Deadline, outer: guard.Guard | None) -> None:
+        """Read about `bytes_max` ahead into the spool's file or, without one, if all fits into memory."""
+        end_bytes = self._n_bytes + bytes_max
+        while not self._is_ended and deadline.left_s() and self._n_bytes < end_bytes:
+            if self._ahead.lacks_file and self._bytes_left() >= POOL.available_bytes():
                 return
-            check = partial(self._check, Deadline(self._timeout_s), guard.GUARD.get())
-            try:
-                with self._lock:
-                    self._fetch(ClientGuard(check), may_spill=True)
-            except ReadFailedError:  # The consumer gets it after the pages that precede it.
-                return
+            with self._lock:
+                check = partial(self._check, Deadline(self._timeout_s), outer)
+                self._fetch(ClientGuard(check), may_spill=True)
+
+    def _on_handover(self) -> bool:
+        """Begin to read the rest in a thread; return whether the holder should wait for that."""
+        bytes_max = host_memory.limit_bytes()
+        if self._is_ended or self._error or self._is_handing_over or self._bytes_left() > bytes_max:
+            return False
+        self._is_handing_over = True
+        read = partial(self._spool, bytes_max, Deadline(TIMEOUT_S_MAX), None)
+        WorkerPool(1, "crescando-page", is_daemon=True).submit(Future(), read)
+        return True
 
     def _check(self, deadline: Deadline, outer: guard.Guard | None) -> None:
         if self._error is not None:
@@ -179,7 +194,8 @@ class SnapshotPages:
             return
         paused_s = 0.0 if self._is_fetching else time.monotonic() - self._asked_s
         keep_alive(self._dispatcher, self._ticket)
-        if paused_s >= PAUSE_S and not self._has_read_ahead and self._bytes_left() <= self._read_ahead_bytes:
+        # Reading only a part would take memory without releasing the snapshot.
+        if paused_s >= PAUSE_S and not self._has_read_ahead and self._bytes_left() <= self._pause_bytes():
             self._has_read_ahead = True
             WorkerPool(1, "crescando-page", is_daemon=True).submit(Future(), self._read_ahead)
         self._watch()
@@ -188,6 +204,9 @@ class SnapshotPages:
     def _read_ahead_bytes(self) -> int:
         return READ_AHEAD_BYTES * self._n_processes
 
+    def _pause_bytes(self) -> int:
+        return min(self._read_ahead_bytes, POOL.available_bytes() // 4)
+
     def _bytes_left(self) -> float:
         """Estimate the size of the pages that are yet to be fetched; 0 if the engine reports no progress."""
         n_bytes = sum(each.n_bytes / each.share_done for each in self._readers if each.share_done)
@@ -195,7 +214,7 @@ class SnapshotPages:
 
     def _read_ahead(self) -> None:
         """An error here is raised for the consumer, after the pages that precede it."""
-        end_bytes = self._n_bytes + min(self._read_ahead_bytes, POOL.available_bytes() // 4)
+        end_bytes = self._n_bytes + self._pause_bytes()
         while not self._is_ended and self._n_bytes < end_bytes:
             with self._lock:
                 self._fetch(ClientGuard(partial(self._check, Deadline(self._timeout_s), None)))

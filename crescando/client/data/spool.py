@@ -33,6 +33,8 @@ class Spool:
     ----------
     memory_bytes : int
         The size of the pages that are not in the file, as widened columns.
+    lacks_file : bool
+        Whether the file could not take the last page that was meant for it.
     """
 
     def __init__(self) -> None:
@@ -40,7 +42,7 @@ class Spool:
         self._file: IO[bytes] | None = None
         self._lock = threading.RLock()  # A signal handler may close a stream.
         self._file_bytes = self._file_bytes_max = self.memory_bytes = 0
-        self.is_closed = False
+        self.is_closed = self.lacks_file = False
 
     def __len__(self) -> int:
         return len(self._pages)
@@ -55,12 +57,14 @@ class Spool:
             if self.is_closed:
                 return
             n_bytes = array_bytes(page._pages())
-            spills = may_spill and self.memory_bytes + n_bytes > MEMORY_BYTES
-            if spills and (extent := self._write(page)) is not None:
-                self._pages.append(extent)
-            else:
-                self._pages.append(page)
-                self.memory_bytes += n_bytes
+            if may_spill and self.memory_bytes + n_bytes > MEMORY_BYTES:
+                extent = self._write(page)
+                self.lacks_file = extent is None
+                if extent is not None:
+                    self._pages.append(extent)
+                    return
+            self._pages.append(page)
+            self.memory_bytes += n_bytes
 
     def pop(self) -> Answer | None:
         """Remove and return the oldest page, if there is one."""

@@ -359,6 +359,13 @@ class Backend(Protocol):
         """Return whether another process holds its shared directory, and so may end without warning."""
         ...
 
+    def before_handover(self, method: Callable[[], bool]) -> None:
+        """Call a bound method, for as long as its object exists, when that process prepares to exit.
+
+        The call is in the loop's thread, and returns whether it has begun to read a snapshot.
+        """
+        ...
+
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
         ...

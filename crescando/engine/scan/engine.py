@@ -530,6 +530,7 @@ class ScanEngine(OldEngineMethods):
         table.upkeep.is_pinned = partial(ScanEngine._is_pinned, weakref.proxy(self))
 
     def _is_pinned(self, dictionary: Dictionary) -> bool:
+        """Paged pins postpone no rebuild: the strings that it frees would otherwise count as stored rows."""
         return any(id(dictionary) in each.array_bytes() for each in self._versions.pinned())
 
     def drop_table(self, table: int) -> None:

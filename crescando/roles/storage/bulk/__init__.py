@@ -2,5 +2,5 @@
 
 Entry point: `migration`, `staging` and `pins`.
 Reading order: migration, migration_sender, migration_receiver, migration_worker, staging, pins, pin_reads,
-pin_worker.
+pin_worker, paged_read.
 """

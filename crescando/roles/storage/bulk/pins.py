@@ -39,6 +39,7 @@ from crescando.protocol.pins import (
     PinHeld,
     PinHolding,
     PinId,
+    PinnedRows,
     PinResponse,
     ReleasePin,
     RenewPin,
@@ -419,6 +420,8 @@ class PinManager:
             self._retains_memory = pinned_bytes > 0
         if self._pins:
             self._expire(now_s)
+        # A cycle can compute the last page of a pin and then evict it, so such rows are still sent.
+        served = {job.fetch.pin for job, _ in result.replies} & self._pins.keys()
         for pin, taken in result.taken:
             self._on_taken(pin, taken, now_s)
         for pin, reason in result.detached:
@@ -427,7 +430,7 @@ class PinManager:
         for job, reply in result.replies:
             self._count(job.client, -1)
             # The pin may have ended while the cycle ran.
-            is_over = job.fetch.pin not in self._pins
+            is_over = job.fetch.pin not in (served if isinstance(reply, PinnedRows) else self._pins)
             self.reply(job.client, job.request, self._fault(job.fetch.pin) if is_over else reply)
 
     def _on_taken(self, pin: PinId, taken: PinHolding | PinFault, now_s: float) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from crescando.engine import paging
 from crescando.engine.scan.bulk import pinned
 from crescando.engine.statement.shape import Kind, Shape, encode_parameters
 from crescando.protocol.messages import PinReply, PinRequest
@@ -263,6 +264,23 @@ def test_at_the_watermark_the_oldest_pins_go_and_not_the_process() -> None:
     assert "released to free memory" in told.text
     assert isinstance(desk.ask(HoldingRequest(young)), PinHeld), "it keeps nothing, and goes"
     assert not desk.core.stopped
+
+
+def test_the_last_page_arrives_although_its_cycle_releases_the_pin(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pinning, "UNRESERVED_BYTES", 0)
+    monkeypatch.setattr(pinning, "_is_worth_draining", lambda *_: False)
+    monkeypatch.setattr(paging, "PAGE_ROWS", 8)
+    desk, pin = PinDesk(limits=StorageLimits(pinned_bytes=1)), PinId(ALICE, 3)
+    desk.deliver(ALICE, 2, insert(*range(16)))
+    desk.deliver(ALICE, 3, encode_message(Pin((0,), 60.0, is_transactional=True)))
+    desk.run()
+    assert isinstance(desk.ask(fetch(pin)), PinnedRows)
+    desk.deliver(ALICE, 4, encode_message(DropTable("accounts")))
+    desk.run()
+    desk.core.pins._measure_at_s = desk.now_s
+    last = desk.ask(msgspec.structs.replace(fetch(pin), offset=8))
+    assert isinstance(last, PinnedRows)
+    assert (len(last.columns[0]), last.strip, len(desk.core.pins)) == (8, 1, 0)
 
 
 def test_what_is_over_before_its_place_is_executed_is_let_go_of_all_the_same() -> None:
