@@ -183,6 +183,14 @@ def test_the_default_marker_gives_the_value_of_an_omitted_column(db):
     assert repr(copied) == repr(inserted)
 
 
+def test_the_default_marker_needs_the_privilege_for_a_sequence(db):
+    db.execute("CREATE TABLE t (id serial); CREATE ROLE loader; GRANT INSERT ON t TO loader; SET ROLE loader")
+    assert load(db, "(DEFAULT 'D')", "D\n") == ("42501", [])
+
+    db.execute("RESET ROLE; GRANT USAGE ON SEQUENCE t_id_seq TO loader; SET ROLE loader")
+    assert load(db, "(DEFAULT 'D')", "D\n") == (1, [])
+
+
 INVALID_OPTIONS = [
     ("FROM STDIN (ON_ERROR)", "42601"),
     ("FROM STDIN (ON_ERROR skip)", "22023"),

@@ -17,7 +17,7 @@ SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
     "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "
     "nodes.server.systemd query.usage runtime.interpreter transactions.load_locks transactions.lock_listing "
-    "warming _logs"
+    "client.execution.default_values warming _logs"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}

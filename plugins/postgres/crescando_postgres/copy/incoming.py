@@ -13,7 +13,6 @@ from functools import partial
 import pyarrow as pa
 
 from crescando import (
-    Answer,
     ColumnDef,
     Load,
     PartReceipt,
@@ -24,13 +23,11 @@ from crescando import (
     WriteHandle,
     errors,
 )
-from crescando.client.execution.defaults import default_column, needs_sequence, sequence_defaults
-from crescando.client.futures.waiting import wait
+from crescando.client.execution.default_values import default_values
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
 from crescando.transactions.load_locks import LoadLocks
-from crescando.types import Position
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.rejections import Rejections
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
@@ -205,15 +202,7 @@ class CopyIn:
             self._stage()
 
     def _evaluate_default(self, column: ColumnDef, n_rows: int) -> list[bytes | None]:
-        if needs_sequence(column):
-            dispatcher = (self._transaction or self._session)._dispatcher
-            steps = sequence_defaults(dispatcher.backend, {column: n_rows}, dispatcher.home.current_values)
-            values = wait(steps, dispatcher.timeout_s, what="nextval()", flush=dispatcher.backend.flush)[
-                column.name
-            ]
-        else:
-            values = default_column(column, n_rows)
-        answer = Answer.of(Position(0), (column.name,), (values,))
+        answer = default_values((self._transaction or self._session)._dispatcher, column, n_rows)
         fields: list[bytes | None] = vectors.encode_column(answer, field_of(column), False, "").to_pylist()
         return fields
 
