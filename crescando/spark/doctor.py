@@ -11,21 +11,25 @@ import os
 import pkgutil
 import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 from crescando.nodes.launch.doctor import CheckResult, check_java
 from crescando.nodes.monitor.inspection import VERSION
+from crescando.spark.interpreter import (
+    FIX,
+    PROBE_TIMEOUT_S,
+    VARIABLE,
+    default_settings,
+    defaults_file,
+    fault_of,
+)
 from crescando.spark.session import SETTINGS
 from crescando.spark.versions import FUNCTIONS_SINCE, NEWEST_TESTED, SOURCE_SINCE
 
 REQUIRED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
 """Each package's minimum version and exclusive upper bound."""
-
-PROBE_TIMEOUT_S = 30.0
-"""Timeout for the workers' interpreter to import crescando and pyarrow."""
 
 _INSTALL_HINT = "install the spark extra: pip install '.[spark]' in a checkout"
 
@@ -154,41 +158,15 @@ def _interpreters() -> Iterator[CheckResult]:
 
 def _workers_python() -> CheckResult:
     """Check that the workers' interpreter can import crescando and has the driver's Python version."""
-    named = os.environ.get("PYSPARK_PYTHON") or "python3"
-    fix = f"export PYSPARK_PYTHON={sys.executable}, or activate that virtual environment"
-    path = shutil.which(named)
-    if path is None:
-        return CheckResult("interpreter", "fault", f"worker interpreter {named} was not found", fix)
-    probe = "import sys, crescando, pyarrow; print(*sys.version_info[:2], sep='.')"
-    try:
-        result = subprocess.run(
-            [path, "-c", probe], capture_output=True, text=True, timeout=PROBE_TIMEOUT_S, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return CheckResult("interpreter", "fault", f"could not run worker interpreter {path}: {error}", fix)
-    driver_version = f"{sys.version_info[0]}.{sys.version_info[1]}"
-    if result.returncode:
-        reason = (result.stderr.strip().splitlines() or ["no error output"])[-1]
-        return CheckResult(
-            "interpreter",
-            "fault",
-            f"worker interpreter {path} cannot import crescando and pyarrow: {reason}",
-            fix,
-        )
-    if result.stdout.strip() != driver_version:
-        found = result.stdout.strip()
-        return CheckResult(
-            "interpreter",
-            "fault",
-            f"worker interpreter {path} is Python {found}, but the driver uses {driver_version}",
-            fix,
-        )
-    return CheckResult("interpreter", "good", f"worker interpreter {path} is Python {driver_version}")
+    named = os.environ.get(VARIABLE) or "python3"
+    if fault := fault_of(named, PROBE_TIMEOUT_S):
+        return CheckResult("interpreter", "fault", fault, FIX)
+    version = f"{sys.version_info[0]}.{sys.version_info[1]}"
+    return CheckResult("interpreter", "good", f"worker interpreter {shutil.which(named)} is Python {version}")
 
 
 def _settings() -> Iterator[CheckResult]:
-    path = _defaults()
-    configured = {} if path is None else dict(_lines(path))
+    path, configured = defaults_file(), default_settings()
     for name, wanted in SETTINGS.items():
         found = configured.get(name)
         if found is not None and found != wanted:
@@ -202,18 +180,3 @@ def _settings() -> Iterator[CheckResult]:
     yield CheckResult(
         "settings", "good", f"{where}; crescando.spark.configure(builder) sets {', '.join(sorted(SETTINGS))}"
     )
-
-
-def _defaults() -> Path | None:
-    folder = os.environ.get("SPARK_CONF_DIR") or (
-        str(Path(os.environ["SPARK_HOME"], "conf")) if os.environ.get("SPARK_HOME") else ""
-    )
-    path = Path(folder, "spark-defaults.conf") if folder else None
-    return path if path is not None and path.is_file() else None
-
-
-def _lines(path: Path) -> Iterator[tuple[str, str]]:
-    for line in path.read_text(encoding="utf-8").splitlines():
-        words = line.strip().split(None, 1)
-        if len(words) == 2 and not words[0].startswith("#"):
-            yield words[0], words[1].strip()

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
 from crescando.spark.environment import publish
+from crescando.spark.interpreter import check_interpreters, drivers_python
 from crescando.spark.pushdown.scan_rule import install
 
 if TYPE_CHECKING:
@@ -27,6 +29,9 @@ def configure(builder: SparkSession.Builder, *, pushdown: bool | None = None) ->
     In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
     Without Spark Connect, it also pushes filters, columns, limits and aggregates to the store. Both apply
     as well if ``getOrCreate`` returns an existing session.
+
+    The workers of a new local application run in this process's Python, unless ``PYSPARK_PYTHON`` names
+    another. If Spark's Python cannot import crescando, ``getOrCreate`` logs a warning with the cause.
 
     Parameters
     ----------
@@ -65,11 +70,14 @@ def configure(builder: SparkSession.Builder, *, pushdown: bool | None = None) ->
     create = builder.getOrCreate
 
     def get_or_create() -> SparkSession:
-        session = create()
+        with nullcontext() if is_remote else drivers_python(builder._options):
+            session = create()
+        if hasattr(session, "_jsparkSession"):
+            check_interpreters(session.sparkContext)
         publish()
         install(session, pushdown)
         return session
 
-    # Both steps need the running application, and Spark has no hook for its start.
+    # These steps need the running application, and Spark has no hook for its start.
     builder.getOrCreate = get_or_create  # type: ignore[method-assign]
     return builder
