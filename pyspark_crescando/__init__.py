@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator, MutableMapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pyspark.sql.datasource import (
@@ -26,7 +26,7 @@ from crescando.errors import SpecError
 from crescando.spark import versions
 from crescando.spark.arrow import arrow_schema
 from crescando.spark.catalog import check_overwrite, declared_options, scan_options, store_options
-from crescando.spark.change_stream import ChangeStream, stream_schema
+from crescando.spark.change_stream import ChangeStream, stream_predicate, stream_schema
 from crescando.spark.environment import driver_defaults
 from crescando.spark.options import (
     WriteOptions,
@@ -37,6 +37,7 @@ from crescando.spark.options import (
     stream_options,
     write_options,
 )
+from crescando.spark.predicates.predicate import Predicate, check_task
 from crescando.spark.pushdown.scan_rule import warn_once
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import Frame, fetch_schema, frame_snapshot
@@ -50,7 +51,7 @@ from crescando.spark.streaming import (
     stage_epoch,
 )
 from crescando.spark.types import columns_of, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, replaced_rows, stage
 
 try:
     from pyspark.sql.datasource import DataSourceStreamArrowWriter
@@ -106,13 +107,14 @@ class DefaultSource(DataSource):
         )
         from pyspark_crescando.stream_reader import StreamReader
 
-        return StreamReader(ChangeStream(options, schema))
+        where = Predicate.among(self.options) or stream_predicate(options, None)
+        return StreamReader(ChangeStream(replace(options, where=where.sql if where else None), schema), where)
 
     def writer(self, schema: StructType, overwrite: bool) -> Writer:
         """Begin a load of these columns and return its writer."""
         options = self._write_options(overwrite)
         check_overwrite(options, schema)
-        return Writer(options, schema)
+        return Writer(*self._resolved(options, schema), schema)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
         """Return a stream writer; in output mode ``complete``, each epoch overwrites the table."""
@@ -121,7 +123,14 @@ class DefaultSource(DataSource):
             raise SpecError("option epoch does not apply to a stream, whose epochs Spark numbers: omit it")
         if "url" in self.defaults:
             check_same_cluster(options)
-        return StreamWriter(options, schema)
+        return StreamWriter(*self._resolved(options, schema), schema)
+
+    def _resolved(self, options: WriteOptions, schema: StructType) -> tuple[WriteOptions, Predicate | None]:
+        """Return the options with the store's form of ``replace_where``, and the resolved predicate."""
+        if options.replace_where is None:
+            return options, None
+        replaced = Predicate.among(self.options) or replaced_rows(options, schema, None)
+        return replace(options, replace_where=replaced.for_load()), replaced
 
     def _write_options(self, overwrite: bool) -> WriteOptions:
         if "table" not in self.options and "path" not in self.options:
@@ -150,11 +159,14 @@ class Reader(DataSourceReader):
         snapshot = frame_snapshot(frame)
         warn_once("create the session with crescando.spark.configure, without Spark Connect")
         selection = Selection(columns=columns_of(snapshot.schema, frame.schema.fieldNames()))
-        return list(map(InputPartition, source_of(snapshot, frame.options.where).partitions(selection)))
+        where = snapshot.where
+        parts = source_of(snapshot, where.sql if where else None).partitions(selection)
+        return [InputPartition((part, where)) for part in parts]
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""
-        part: AnyPartition = partition.value
+        part: AnyPartition = partition.value[0]
+        check_task(partition.value[1])
         return part.batches(arrow_schema(self.frame.schema))
 
 
@@ -168,12 +180,13 @@ class Message(WriterCommitMessage):
 class Writer(DataSourceArrowWriter):
     """Writes a DataFrame as one atomic load."""
 
-    def __init__(self, options: WriteOptions, schema: StructType) -> None:
-        self.options = options
+    def __init__(self, options: WriteOptions, replaced: Predicate | None, schema: StructType) -> None:
+        self.options, self.replaced = options, replaced
         self.ticket = begin(options, schema, options.epoch).encode()
 
     def write(self, iterator: Iterator[Any]) -> Message:
         """Stage one task's rows."""
+        check_task(self.replaced)
         options = self.options
         return Message(stage(options.target, LoadTicket.decode(self.ticket), iterator, options.timeout_s))
 
@@ -200,8 +213,8 @@ class StreamWriter(DataSourceStreamArrowWriter):
     which is which. Only the former is pickled, so the load begins in `__getstate__`.
     """
 
-    def __init__(self, options: WriteOptions, schema: StructType) -> None:
-        self.options = options
+    def __init__(self, options: WriteOptions, replaced: Predicate | None, schema: StructType) -> None:
+        self.options, self.replaced = options, replaced
         self.write_schema = schema
         self.ticket = b""
 
@@ -212,6 +225,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
 
     def write(self, iterator: Iterator[Any]) -> EpochMessage:
         """Stage one task's rows."""
+        check_task(self.replaced)
         return EpochMessage(stage_epoch(self.options, LoadTicket.decode(self.ticket), iterator))
 
     def commit(self, messages: list[Any], batchId: int) -> None:  # noqa: N803  # Spark's name.

@@ -10,6 +10,7 @@ from pyspark.sql.datasource import DataSourceStreamReader, InputPartition
 from pyspark.sql.streaming.datasource import ReadLimit, SupportsTriggerAvailableNow
 
 from crescando.spark.change_stream import ChangeStream, Offset
+from crescando.spark.predicates.predicate import Predicate, check_task
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
@@ -19,8 +20,8 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     each attempt of that task could read different rows.
     """
 
-    def __init__(self, stream: ChangeStream) -> None:
-        self.stream = stream
+    def __init__(self, stream: ChangeStream, where: Predicate | None) -> None:
+        self.stream, self.where = stream, where
         self.is_bounded = self.is_finished = False
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802  # Spark's name.
@@ -43,11 +44,15 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> Sequence[InputPartition]:
         """Return a micro-batch's rows as partitions."""
-        return [InputPartition(rows) for rows in self.stream.between(Offset(**start), Offset(**end))]
+        batches = self.stream.between(Offset(**start), Offset(**end))
+        if not batches and self.where is not None and self.where.assumes_utc:
+            return [InputPartition(None)]  # Only a task can check the zone.
+        return list(map(InputPartition, batches))
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Return the rows that a partition carries."""
-        return iter([partition.value])
+        check_task(self.where)
+        return iter([] if partition.value is None else [partition.value])
 
     def stop(self) -> None:
         """Close the feed."""

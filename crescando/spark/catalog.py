@@ -18,6 +18,7 @@ from crescando.errors import SpecError
 from crescando.spark import versions
 from crescando.spark.files import once, recall
 from crescando.spark.options import ReadOptions, WriteOptions, connection_options, names_source
+from crescando.spark.predicates.predicate import CONDITION_OPTION
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -98,7 +99,7 @@ def insert_options(declared: Mapping[str, str], given: Mapping[str, str]) -> dic
     else:
         options = {name: value for name, value in declared.items() if name not in _OF_READS} | dict(given)
     # Every overwrite has one of these options, whether its mode or an option requests it.
-    is_overwrite = "confirm_overwrite" in options or "replace_where" in options
+    is_overwrite = not options.keys().isdisjoint(("confirm_overwrite", "replace_where", CONDITION_OPTION))
     if "where" in declared and is_overwrite and _same_name(options, declared):
         options.setdefault("replace_where", declared["where"])
         if options["replace_where"] != declared["where"]:
@@ -106,13 +107,19 @@ def insert_options(declared: Mapping[str, str], given: Mapping[str, str]) -> dic
     return options
 
 
-def check_replacement(declared: Mapping[str, str], given: Mapping[str, str]) -> None:
-    """Raise `SpecError` if a write that replaces a declaration would delete rows outside its predicate."""
-    if {"table", "where"} <= declared.keys() and _same_name({**declared, **given}, declared):
+def replacement_options(declared: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
+    """Like `insert_options`, for a write that Spark means to replace the declaration, which stays instead."""
+    if declared and not _same_name({**declared, **given}, declared):
+        raise SpecError(
+            f"the catalog table is not declared for table {given['table']!r}: write with save(), or drop "
+            "the catalog table first"
+        )
+    if {"table", "where"} <= declared.keys() and "replace_where" not in given:
         raise SpecError(
             f"replacing the catalog table would overwrite all of table {declared['table']!r}, not only "
             f"its rows where {declared['where']}: use insertInto or INSERT OVERWRITE"
         )
+    return insert_options(declared, given)
 
 
 def check_overwrite(options: WriteOptions, written: StructType) -> None:

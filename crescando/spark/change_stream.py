@@ -27,6 +27,9 @@ from crescando.spark.arrow import arrow_schema
 from crescando.spark.change_rows import change_rows, change_schema, chunks, rewound_rows
 from crescando.spark.connections import connected
 from crescando.spark.options import StreamOptions
+from crescando.spark.predicates.predicate import Predicate
+from crescando.spark.predicates.resolution import resolve_predicate
+from crescando.spark.predicates.sessions import ClassicSession
 from crescando.spark.reading import parse_where
 
 if TYPE_CHECKING:
@@ -66,11 +69,18 @@ class Offset:
 
 
 def stream_schema(options: StreamOptions) -> StructType:
-    """Look up the table, check the predicate, and return the schema of the stream."""
+    """Look up the table, and return the schema of the stream."""
+    with connected(options.target, options.timeout_s) as store:
+        return change_schema(store.table(options.table, timeout_s=options.timeout_s).schema, options.columns)
+
+
+def stream_predicate(options: StreamOptions, session: ClassicSession | None) -> Predicate | None:
+    """Resolve the option ``where``. `ChangeStream` expects the result's SQL in its place."""
+    if options.where is None:
+        return None
     with connected(options.target, options.timeout_s) as store:
         table = store.table(options.table, timeout_s=options.timeout_s)
-        table.prepare_select(None, parse_where(options.where))
-        return change_schema(table.schema, options.columns)
+        return resolve_predicate(options.where, table.schema, session)
 
 
 class ChangeStream:

@@ -28,12 +28,14 @@ from crescando.spark.options import (
     read_options,
     write_options,
 )
+from crescando.spark.predicates.resolution import resolve_predicate
+from crescando.spark.predicates.sessions import session_of
 from crescando.spark.reruns import varying_inputs
 from crescando.spark.selection import Selection
 from crescando.spark.snapshots import take_snapshot
 from crescando.spark.sources import AnyPartition, source_of
 from crescando.spark.types import numbered, spark_schema
-from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, replaced_rows, stage
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -93,7 +95,8 @@ def load(
     confirm_overwrite : str, optional
         Must equal ``table`` when ``write`` is ``overwrite``, unless ``replace_where`` is given.
     replace_where : str, optional
-        Overwrite only the rows that match this SQL predicate, as every row of the DataFrame must.
+        Overwrite only the rows that ``where`` would select with this predicate. Every row of the
+        DataFrame must match it.
     create_table : bool, optional
         Create the table from the DataFrame's schema if it does not exist.
     primary_key, partition_key, partition
@@ -139,6 +142,9 @@ def load(
         },
         overwrites=write == "overwrite",
     )
+    if options.replace_where:
+        replaced = replaced_rows(options, df.schema, session_of(df.sparkSession))
+        options = replace(options, replace_where=replaced.for_load())
     if epoch is not None and job is None:
         raise SpecError("epoch requires job: pass a job name that is the same for every epoch")
     if job is not None and hasattr(df.sparkSession, "_jsparkSession"):  # Spark Connect exposes no plan.
@@ -238,7 +244,8 @@ def extract(
     table : str
         The table or view to read.
     where : str or Expr, optional
-        A predicate that the store evaluates, as a SQL string or an expression.
+        A predicate that the store evaluates. A string selects the rows that ``DataFrame.where`` would; an
+        expression has the store's meaning, in UTC.
     columns : iterable of str, optional
         The columns to read; all by default.
     url, tls, client
@@ -271,6 +278,8 @@ def extract(
     with snapshot.released_on_error():
         schema = spark_schema(snapshot.schema, options.columns)
         selection = Selection(columns=tuple(schema.fieldNames()))
+        if isinstance(where, str):
+            where = resolve_predicate(where, snapshot.schema, session_of(spark)).sql
         partitions = source_of(snapshot, where).partitions(selection, n_parts or _parallelism(spark))
     indices = spark.range(0, len(partitions), 1, len(partitions))
     return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)

@@ -20,6 +20,7 @@ from crescando.schema import Partition
 from crescando.spark.connections import ConnectionInfo
 from crescando.spark.environment import ENVIRONMENT, local_defaults
 from crescando.spark.files import shipped_name
+from crescando.spark.predicates.predicate import RESOLVED_OPTION
 
 Write = Literal["insert", "upsert", "update", "delete", "overwrite"]
 Rule = Literal["fail", "keep", "replace"]
@@ -36,8 +37,8 @@ _NAME = re.compile(r"\s*`((?:[^`]|``)+)`\s*,|([^,]*),")
 
 _CHECKPOINT = "checkpointlocation"
 _VARYING_INPUTS = "crescando.varying_inputs"
-_SPARK_OPTIONS = frozenset({_CHECKPOINT, "queryname", "outputmode", _VARYING_INPUTS})
-"""Streaming options that Spark passes to every sink, and one that ``Writes.java`` adds."""
+_SPARK_OPTIONS = frozenset({_CHECKPOINT, "queryname", "outputmode", _VARYING_INPUTS, RESOLVED_OPTION})
+"""Streaming options that Spark passes to every sink, and those that the optimizer rule adds."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ import msgspec
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import keep_alive
 from crescando.errors import CrescandoError, SnapshotExpiredError, SpecError
-from crescando.expressions.binder.arguments import expr, read_template
+from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.binder.template import Prepared
 from crescando.expressions.draws import new_seed
 from crescando.expressions.expression import Expr, col
@@ -25,6 +25,9 @@ from crescando.session.pinned_snapshot import Pinned
 from crescando.spark.connections import ConnectionInfo, connected, open_connection
 from crescando.spark.files import forget, once, recall
 from crescando.spark.options import ReadOptions
+from crescando.spark.predicates.predicate import Predicate
+from crescando.spark.predicates.resolution import resolve_predicate
+from crescando.spark.predicates.sessions import ClassicSession
 from crescando.spark.types import check_read
 from crescando.sql.clock import Clock
 from crescando.types import ProcessId
@@ -36,11 +39,15 @@ if TYPE_CHECKING:
 
 
 class Frame(NamedTuple):
-    """One ``load()``, or one statement's use of a catalog table, with everything that is derived from it."""
+    """One ``load()``, or one statement's use of a catalog table, with everything that is derived from it.
+
+    `zone` is the session's time zone when Spark analyzed the frame, if the optimizer rule has seen that.
+    """
 
     id: str
     options: ReadOptions
     schema: StructType
+    zone: str = ""
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -56,6 +63,8 @@ class Snapshot(msgspec.Struct, frozen=True):
         Spark's default parallelism; None unless the optimizer rule took the snapshot.
     frames : tuple of str
         The ids of the frames that share the pin.
+    where : Predicate or None
+        The resolved option of a frame.
     """
 
     target: ConnectionInfo
@@ -70,6 +79,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     entries: tuple[TableSchema, ...]
     frames: tuple[str, ...] = ()
     rerun: bool = False
+    where: Predicate | None = None
 
     @property
     def result_key(self) -> str:
@@ -181,33 +191,39 @@ def take_snapshots(reads: Sequence[ReadOptions], parallelism: int | None) -> lis
     ]
 
 
-def pin_frames(frames: Sequence[Frame], parallelism: int | None = None) -> None:
+def pin_frames(frames: Sequence[Frame], parallelism: int, session: ClassicSession) -> None:
     """Take one snapshot of each store for the frames that have none yet."""
     by_store: dict[str, list[Frame]] = {}
     for frame in frames:
         if recall(f"frame-{frame.id}") is None:
             by_store.setdefault(frame.options.target.url, []).append(frame)
     for sharing in by_store.values():
-        for frame, snapshot in zip(sharing, _checked_snapshots(sharing, parallelism), strict=True):
+        for frame, snapshot in zip(sharing, _checked_snapshots(sharing, parallelism, session), strict=True):
             once(f"frame-{frame.id}", snapshot.encode)
 
 
-def frame_snapshot(frame: Frame, parallelism: int | None = None) -> Snapshot:
+def frame_snapshot(
+    frame: Frame, parallelism: int | None = None, session: ClassicSession | None = None
+) -> Snapshot:
     """Take a snapshot when a frame is first planned, and return the same one for every later plan."""
     return Snapshot.decode(
-        once(f"frame-{frame.id}", lambda: _checked_snapshots([frame], parallelism)[0].encode())
+        once(f"frame-{frame.id}", lambda: _checked_snapshots([frame], parallelism, session)[0].encode())
     )
 
 
-def _checked_snapshots(frames: Sequence[Frame], parallelism: int | None) -> list[Snapshot]:
+def _checked_snapshots(
+    frames: Sequence[Frame], parallelism: int | None, session: ClassicSession | None
+) -> list[Snapshot]:
     snapshots = take_snapshots([each.options for each in frames], parallelism)
+    ids, checked = tuple(each.id for each in frames), []
     for frame, snapshot in zip(frames, snapshots, strict=True):
         with snapshot.released_on_error():
             check_read(frame.schema, snapshot.schema)
-            if frame.options.where is not None:
-                check_where(snapshot.schema, expr(frame.options.where))
-    ids = tuple(each.id for each in frames)
-    return [msgspec.structs.replace(each, frames=ids) for each in snapshots]
+            where = None
+            if written := frame.options.where:
+                where = resolve_predicate(written, snapshot.schema, session and session.in_zone(frame.zone))
+        checked.append(msgspec.structs.replace(snapshot, frames=ids, where=where))
+    return checked
 
 
 def check_where(schema: TableSchema, where: Expr) -> None:

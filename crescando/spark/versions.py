@@ -22,6 +22,9 @@ FUNCTIONS_SINCE = Version(3, 5)
 SOURCE_SINCE = Version(4, 1)
 """For the data source with its pushdown, and for Arrow UDFs."""
 
+DOUBLED_QUOTES_SINCE = Version(4, 1)
+"""Earlier versions read ``'it''s'`` as two strings, and concatenate them."""
+
 STREAM_READS_SINCE = Version(4, 2)
 """Earlier versions do not pass the checkpointed offset to a source."""
 

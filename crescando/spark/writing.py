@@ -13,11 +13,13 @@ import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import reduce
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from crescando.client.bulk.chunks import BUFFER_BYTES, BUFFER_ROWS
+from crescando.client.bulk.replace_where import bind_replace_where
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
@@ -33,6 +35,9 @@ from crescando.errors import (
 from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
+from crescando.spark.predicates.predicate import Predicate
+from crescando.spark.predicates.resolution import conjunction, resolve_condition, resolve_predicate
+from crescando.spark.predicates.sessions import ClassicSession, Session
 from crescando.spark.reruns import PlanFacts, varying_columns
 from crescando.spark.types import check_write, columns_of, data_type, resolve, table_schema
 from crescando.types import NAMELESS
@@ -108,6 +113,31 @@ def begin(
     return msgspec.structs.replace(ticket, varying=varying)
 
 
+def replaced_rows(
+    options: WriteOptions, frame: StructType, session: Session | None, condition: Any = None
+) -> Predicate:
+    """Resolve and validate an overwrite's ``replace_where``, before the write creates a table or a column.
+
+    `condition` is the ``Filter`` of an overwrite in Spark's own syntax. Both apply if both are present.
+    """
+    with connected(options.target, options.timeout_s) as store:
+        try:
+            table = store.table_nowait(options.table).result(options.timeout_s).schema
+        except UnknownTableError:
+            if not options.create_table:
+                raise
+            table = _new_table(options, frame).with_ids(0)
+    if options.add_columns and (added := _new_columns(options, frame, table)):
+        table = msgspec.structs.replace(table, columns=(*table.columns, *added)).with_ids(table.id)
+    parts = [resolve_predicate(options.replace_where, table, session)] if options.replace_where else []
+    if condition is not None:
+        assert isinstance(session, ClassicSession)
+        parts.append(resolve_condition(condition, table, session))
+    predicate = reduce(conjunction, parts)
+    bind_replace_where(table, predicate.sql, (), options.write, options.rule)
+    return predicate
+
+
 def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) -> TableSchema:
     """Return the schema of the table to write to, creating the table if the options ask for that."""
     try:
@@ -115,6 +145,18 @@ def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) 
     except UnknownTableError:
         if not options.create_table:
             raise
+    schema = _new_table(options, frame)
+    try:
+        return store.create_table(schema, timeout_s=options.timeout_s).schema
+    except RefusedError:
+        # A concurrent job may have created it.
+        with suppress(UnknownTableError):
+            return store.table_nowait(options.table).result(options.timeout_s).schema
+        raise
+
+
+def _new_table(options: WriteOptions, frame: StructType) -> TableSchema:
+    """Return the schema of the table that the options would create."""
     schema = table_schema(
         options.table,
         frame,
@@ -124,13 +166,7 @@ def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) 
     )
     # A write that cannot start must not leave a table behind.
     check_write(frame, schema, options.write, options.columns)
-    try:
-        return store.create_table(schema, timeout_s=options.timeout_s).schema
-    except RefusedError:
-        # A concurrent job may have created it.
-        with suppress(UnknownTableError):
-            return store.table_nowait(options.table).result(options.timeout_s).schema
-        raise
+    return schema
 
 
 def _new_columns(options: WriteOptions, frame: StructType, table: TableSchema) -> list[ColumnDef]:

@@ -32,6 +32,28 @@ from crescando.sql.constant import AssumedUtc
 _SHOWN_MAX = 200
 
 
+class TranslatedPredicate(str):
+    """The store's SQL for a predicate that was written for another system, such as Spark.
+
+    Attributes
+    ----------
+    written : str
+        The original, which errors show.
+    identity : str or None
+        Determines the digest. None means the digest of `written` as the store's SQL, so that a job
+        which was committed without a translation is still recognized.
+    """
+
+    written: str
+    identity: str | None
+
+    @staticmethod
+    def of(sql: str, written: str, identity: str | None) -> TranslatedPredicate:
+        predicate = TranslatedPredicate(sql)
+        predicate.written, predicate.identity = written, identity
+        return predicate
+
+
 class ReplaceWhere(msgspec.Struct, frozen=True, array_like=True):
     """A predicate that is bound to a table.
 
@@ -86,6 +108,8 @@ def bind_replace_where(
     table: TableSchema, where: Where, params: Params, write: str, rule: str
 ) -> ReplaceWhere | None:
     """Validate these arguments of `Session.begin_load`, and bind the predicate if there is one."""
+    if isinstance(where, TranslatedPredicate):
+        return _bind_translated(table, where, write, rule)
     expression = predicate_of(where, 0, table.column_names)
     if expression is None:
         if len(params):
@@ -111,6 +135,18 @@ def bind_replace_where(
         shown[:_SHOWN_MAX],
         load_digest(msgspec.msgpack.encode((plan.shape.where, timeless))),
     )
+
+
+def _bind_translated(table: TableSchema, where: TranslatedPredicate, write: str, rule: str) -> ReplaceWhere:
+    bound = bind_replace_where(table, str(where), (), write, rule)
+    assert bound is not None
+    if where.identity is None:
+        original = bind_replace_where(table, where.written, (), write, rule)
+        assert original is not None
+        digest = original.digest
+    else:
+        digest = load_digest(where.identity.encode())
+    return msgspec.structs.replace(bound, shown=where.written[:_SHOWN_MAX], digest=digest)
 
 
 def _require_deterministic(table: TableSchema, expression: Expr) -> None:

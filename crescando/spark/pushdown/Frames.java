@@ -14,6 +14,7 @@ import org.apache.spark.sql.execution.datasources.v2.DataSourceV2Relation;
 import org.apache.spark.sql.execution.datasources.v2.DataSourceV2ScanRelation;
 import org.apache.spark.sql.execution.datasources.v2.python.PythonDataSourceV2;
 import org.apache.spark.sql.execution.datasources.v2.python.PythonTable;
+import org.apache.spark.sql.types.StructType;
 import org.apache.spark.sql.util.CaseInsensitiveStringMap;
 import scala.Option;
 
@@ -22,6 +23,7 @@ public class Frames {
     private static final Map ids = new WeakHashMap();  // By table, which is new in each frame, and options.
     private static final Map origins = new WeakHashMap();  // Of the tables that have a snapshot.
     private static final Map outdated = new WeakHashMap();
+    private static final Map zones = new WeakHashMap();  // By data source.
     private final Planner planner;
 
     /** Another frame of the same source, with a snapshot of its own. */
@@ -40,10 +42,31 @@ public class Frames {
     }
 
     public static boolean isOurs(Object relation) {
-        if (!(relation instanceof DataSourceV2Relation)) return false;
-        Table table = ((DataSourceV2Relation) relation).table();
+        return relation instanceof DataSourceV2Relation && isOurTable(((DataSourceV2Relation) relation).table());
+    }
+
+    public static boolean isOurTable(Table table) {
         return table instanceof PythonTable && table.name().equalsIgnoreCase("crescando");
     }
+
+    /** A data source keeps the options of its first use, so other options need a new one. */
+    public static PythonDataSourceV2 newSource() {
+        PythonDataSourceV2 source = new PythonDataSourceV2();
+        source.setShortName("crescando");
+        return source;
+    }
+
+    public static Table newTable(StructType schema) { return new PythonTable(newSource(), "crescando", schema); }
+
+    /** Records the zone of new frames. Like a filter, their option where keeps the zone of its analysis. */
+    public static synchronized void noteZones(SparkSession session, List relations) {
+        for (Object each : relations) {
+            Object source = sourceOf(((DataSourceV2Relation) each).table());
+            if (!zones.containsKey(source)) zones.put(source, session.sessionState().conf().sessionLocalTimeZone());
+        }
+    }
+
+    private static synchronized Object zoneOf(Table table) { return zones.getOrDefault(sourceOf(table), ""); }
 
     /** Pins the frames of a plan; returns false if it scans none. */
     public boolean pin(LogicalPlan plan) {
@@ -112,6 +135,7 @@ public class Frames {
     public static Map describe(DataSourceV2Relation relation) {
         Table table = relation.table();
         Map described = withOptions(relation, relation.options());
+        described.put("zone", zoneOf(table));
         boolean isDeclared = relation.identifier().isDefined();
         if (isDeclared || table instanceof Renewed) described.put("id", idOf(table, relation.options()));
         if (isDeclared) return described;
@@ -121,6 +145,14 @@ public class Frames {
                 table.name(), relation.options(), Option.apply(table.schema())).dataSource());
         }
         return described;
+    }
+
+    /** Returns a request about a write with some options. */
+    public static Map request(DataSourceV2Relation relation, Map given) {
+        Map request = new HashMap();
+        request.put("relation", describe(relation));
+        request.put("given", given);
+        return request;
     }
 
     public static Map withOptions(DataSourceV2Relation relation, CaseInsensitiveStringMap options) {

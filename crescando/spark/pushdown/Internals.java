@@ -1,6 +1,8 @@
 package crescando;
 
 import java.lang.reflect.Field;
+import java.lang.reflect.Method;
+import java.util.Arrays;
 
 /** Reaches the state for which Spark has no extension point in a running session. */
 public class Internals {
@@ -18,6 +20,19 @@ public class Internals {
         } catch (IllegalAccessException error) {
             throw new IllegalStateException(error);
         }
+    }
+
+    /** Calls a method with as many of the arguments as it has in this version of Spark. */
+    public static Object callStatic(Class owner, String name, Object[] arguments) {
+        for (Method method : owner.getMethods()) {
+            if (!method.getName().equals(name)) continue;
+            try {
+                return method.invoke(null, Arrays.copyOf(arguments, method.getParameterCount()));
+            } catch (ReflectiveOperationException error) {
+                throw new IllegalStateException(error);
+            }
+        }
+        throw new IllegalStateException(owner.getName() + " has no method " + name);
     }
 
     /** Returns whether this thread is within a method of a class, or within any if the name is null. */

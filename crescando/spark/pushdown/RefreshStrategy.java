@@ -48,7 +48,7 @@ public class RefreshStrategy extends SparkStrategy {
         List scans = new ArrayList();
         for (Object entry : Caches.named(session)) {
             for (Object each : Frames.relations(((CachedData) entry).plan())) {
-                Map request = Writes.request((DataSourceV2Relation) each, options);
+                Map request = Frames.request((DataSourceV2Relation) each, options);
                 if (Boolean.TRUE.equals(planner.call("is_written", request))) scans.add(each);
             }
         }

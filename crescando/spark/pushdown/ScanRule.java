@@ -1,6 +1,7 @@
 package crescando;
 
 import java.util.*;
+import java.util.function.BiFunction;
 import java.util.function.Function;
 import org.apache.spark.sql.ExperimentalMethods;
 import org.apache.spark.sql.catalyst.expressions.*;
@@ -30,12 +31,12 @@ public class ScanRule extends Rule {
     private volatile boolean hasViews;
 
     /** Adds this rule and its companions to a session. Its clones inherit them. */
-    public void install(SparkSession session, Function python, Function varyingInputs, boolean sharesOptions) {
+    public void install(SparkSession session, BiFunction python, Function varyingInputs, boolean sharesOptions) {
         this.sharesOptions = sharesOptions;
         planner = new Planner(python);
         frames = new Frames(planner);
         writes = new Writes(planner, varyingInputs);
-        AnalyzerRules.install(session);
+        AnalyzerRules.install(session, planner);
         ExperimentalMethods methods = session.experimental();
         List rules = Plans.list(methods.extraOptimizations()), strategies = Plans.list(methods.extraStrategies());
         rules.add(0, this);

@@ -1,5 +1,6 @@
 package crescando;
 
+import java.util.List;
 import org.apache.spark.sql.catalyst.analysis.AnalysisContext;
 import org.apache.spark.sql.catalyst.plans.logical.*;
 import org.apache.spark.sql.catalyst.trees.TreeNode;
@@ -39,7 +40,10 @@ public class Views extends RelationMap {
 
     /** Finishes the analysis of a plan. Two of Spark's commands reveal themselves to no other rule. */
     public static LogicalPlan resolve(SparkSession session, LogicalPlan plan) {
-        if (!plan.resolved() || Frames.relations(plan).isEmpty()) return plan;
+        if (!plan.resolved()) return plan;
+        List relations = Frames.relations(plan);
+        if (relations.isEmpty()) return plan;
+        Frames.noteZones(session, relations);
         if (Frames.isOurs(plan) && isAnalyzedFor(CreateTempViewUsing.class, "run")) return STAND_INS.in(plan);
         LogicalPlan resolved = new Views(session).in(plan);
         if (!(plan instanceof SubqueryAlias) || !isAnalyzedFor(Catalog.class, "refreshTable")) return resolved;

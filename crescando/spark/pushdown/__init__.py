@@ -6,5 +6,5 @@ decides nothing: it passes Spark's offers to the driver's Python process.
 
 Reading order: scan_rule, ScanRule.java, Frames.java, Scans.java, StoreTable.java, planner, translation and
 Limits.java. Views.java, Caches.java and Refresh.java decide which snapshot a name means, and Writes.java
-completes the options of writes.
+completes the options of writes. Overwrites.java and ChangeStreams.java prepare plans for `spark.predicates`.
 """

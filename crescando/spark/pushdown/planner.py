@@ -26,18 +26,20 @@ from crescando.errors import CrescandoError, StatementError
 from crescando.schema import DataType
 from crescando.spark.arrow import arrow_rows, arrow_schema
 from crescando.spark.catalog import (
-    check_replacement,
     check_shared,
     declaration_of,
     insert_options,
     is_written,
+    replacement_options,
     scan_options,
 )
+from crescando.spark.change_stream import stream_predicate
 from crescando.spark.environment import local_defaults
-from crescando.spark.options import batch_options, names_source
+from crescando.spark.options import batch_options, names_source, stream_options, write_options
+from crescando.spark.predicates.predicate import CONDITION_OPTION, RESOLVED_OPTION
+from crescando.spark.predicates.sessions import ClassicSession
 from crescando.spark.pushdown.requests import (
     AnyRequest,
-    CheckReplacement,
     CheckShared,
     Insert,
     IsWritten,
@@ -45,6 +47,10 @@ from crescando.spark.pushdown.requests import (
     Offer,
     Pin,
     Relation,
+    ReplaceTable,
+    ResolveStream,
+    ResolveWrite,
+    parse_schema,
 )
 from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
 from crescando.spark.pushdown.view_leases import ViewLeases
@@ -52,6 +58,7 @@ from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Frame, frame_snapshot, pin_frames, release_frame
 from crescando.spark.sources import source_of
 from crescando.spark.types import column_of, spark_type
+from crescando.spark.writing import replaced_rows
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -86,13 +93,13 @@ class Planner:
     """The Python end of ``Planner.java``. Any thread may call it."""
 
     class Java:
-        implements = ("java.util.function.Function",)
+        implements = ("java.util.function.BiFunction",)
 
-    def apply(self, encoded: str) -> str:
-        """Answer a `Request`, in JSON."""
+    def apply(self, encoded: str, context: Any) -> str:
+        """Answer a `Request`, in JSON. The `context` is a ``Planner.Context``."""
         request = _REQUESTS.decode(encoded)
         try:
-            reply = {"result": _result_of(request)}
+            reply = {"result": _result_of(request, context)}
         except CrescandoError as error:
             reply = {"error": f"crescando.errors.{type(error).__name__}: {error}"}
         for frame_id in request.finished:
@@ -100,11 +107,11 @@ class Planner:
         return msgspec.json.encode(reply).decode()
 
 
-def _result_of(request: AnyRequest) -> object:
+def _result_of(request: AnyRequest, context: Any) -> object:
     match request:
         case Pin():
             frames = [_frame_of(each) for each in request.relations]
-            pin_frames(frames, request.parallelism)
+            pin_frames(frames, request.parallelism, ClassicSession(context.session))
             return [each.id for each in frames]
         case KeepViews():
             _VIEW_LEASES.keep(request.frames)
@@ -117,32 +124,55 @@ def _result_of(request: AnyRequest) -> object:
             return insert_options({**source.defaults, **source.options}, request.given)
         case Insert(relation=relation):
             return insert_options(declaration_of(relation.struct_type()), request.given)
-        case CheckReplacement(relation=relation):
-            check_replacement(declaration_of(relation.struct_type()), request.given)
-            return None
+        case ReplaceTable(relation=relation):
+            return replacement_options(declaration_of(relation.struct_type()), request.given)
+        case ResolveWrite():
+            return _resolved_write(request, context)
+        case ResolveStream():
+            given = local_defaults() | request.given
+            where = stream_predicate(stream_options(given), ClassicSession(context.session))
+            return given if where is None else given | {RESOLVED_OPTION: where.encode()}
         case IsWritten(relation=relation):
             return is_written(_frame_of(relation).options, request.given)
-        case Offer(step="filters"):
-            return _Scan(request).accepted_filters()
-    return _Scan(request).groups() if request.step == "groups" else _Scan(request).rows()
+    scan = _Scan(request, ClassicSession(context.session))
+    if request.step == "filters":
+        return scan.accepted_filters()
+    return scan.groups() if request.step == "groups" else scan.rows()
+
+
+def _resolved_write(request: ResolveWrite, context: Any) -> dict[str, str]:
+    given = {name: value for name, value in request.given.items() if name != CONDITION_OPTION}
+    if not names_source(given):
+        return given  # The data source reports it.
+    # A condition, like the option, confirms an overwrite.
+    options = write_options({"replace_where": "true", **given}, overwrites=request.overwrites)
+    options = replace(options, replace_where=options.replace_where if "replace_where" in given else None)
+    session = ClassicSession(context.session)
+    predicate = replaced_rows(options, parse_schema(request.schema), session, context.condition())
+    return given | {"replace_where": predicate.written, RESOLVED_OPTION: predicate.encode()}
 
 
 def _frame_of(relation: Relation) -> Frame:
     schema, given = relation.struct_type(), relation.options
     if relation.source:
         frame: Frame = pickle.loads(relation.source).reader(schema).frame
-        return frame._replace(id=relation.id or frame.id)
+        return frame._replace(id=relation.id or frame.id, zone=relation.zone)
     if names_source(given):
         given = local_defaults() | given
-    return Frame(relation.id, batch_options(scan_options(schema, given, is_shared=False)), schema)
+    return Frame(
+        relation.id, batch_options(scan_options(schema, given, is_shared=False)), schema, relation.zone
+    )
 
 
 class _Scan:
-    def __init__(self, offer: Offer) -> None:
+    def __init__(self, offer: Offer, session: ClassicSession) -> None:
         frame = _frame_of(offer.relation)
         self._offer, self._schema = offer, frame.schema
-        snapshot = frame_snapshot(frame, offer.parallelism)
-        self._source = source_of(snapshot, frame.options.where)
+        snapshot = frame_snapshot(frame, offer.parallelism, session)
+        where = snapshot.where
+        if where is not None and where.assumes_utc:  # A session without the rule has taken the snapshot.
+            where.check_zone(session.zone)
+        self._source = source_of(snapshot, where.sql if where else None)
         self._columns = {name: column_of(snapshot.schema, name) for name in self._schema.fieldNames()}
         # A column that is read as another type, such as a number as a string, compares differently.
         comparable = [

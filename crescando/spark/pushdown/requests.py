@@ -16,19 +16,25 @@ if TYPE_CHECKING:
 class Relation(msgspec.Struct, frozen=True):
     """A scan: the pickled data `source` of a ``load()``, or the `options` for a catalog table.
 
-    The `id` identifies its frame, unless the source does.
+    The `id` identifies its frame, unless the source does. The `zone` is as in `snapshots.Frame`.
     """
 
     schema: str
     source: bytes = b""
     id: str = ""
     options: dict[str, str] = {}
+    zone: str = ""
 
     def struct_type(self) -> StructType:
         """Parse the schema."""
-        from pyspark.sql.types import StructType
+        return parse_schema(self.schema)
 
-        return StructType.fromJson(json.loads(self.schema))
+
+def parse_schema(encoded: str) -> StructType:
+    """Parse Spark's JSON for a schema."""
+    from pyspark.sql.types import StructType
+
+    return StructType.fromJson(json.loads(encoded))
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag_field="request"):
@@ -63,10 +69,24 @@ class Insert(Request, frozen=True, tag="insert"):
     given: dict[str, str]
 
 
-class CheckReplacement(Request, frozen=True, tag="check_replacement"):
-    """Validates the `given` options of an overwrite that replaces a catalog table."""
+class ReplaceTable(Request, frozen=True, tag="replace_table"):
+    """Completes the `given` options of an overwrite that would replace a catalog table."""
 
     relation: Relation
+    given: dict[str, str]
+
+
+class ResolveWrite(Request, frozen=True, tag="resolve_write"):
+    """Adds the resolved predicate to the `given` options of an overwrite, whose frame has the `schema`."""
+
+    given: dict[str, str]
+    schema: str
+    overwrites: bool
+
+
+class ResolveStream(Request, frozen=True, tag="resolve_stream"):
+    """Adds the resolved predicate to the `given` options of a streaming read."""
+
     given: dict[str, str]
 
 
@@ -105,4 +125,6 @@ class Offer(Request, frozen=True, tag="offer"):
     limit: int | None = None
 
 
-AnyRequest = Pin | KeepViews | CheckShared | Insert | CheckReplacement | IsWritten | Offer
+AnyRequest = (
+    Pin | KeepViews | CheckShared | Insert | ReplaceTable | ResolveWrite | ResolveStream | IsWritten | Offer
+)

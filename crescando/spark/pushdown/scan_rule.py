@@ -35,7 +35,9 @@ _CLASSES = (
     "Caches",
     "Refresh",
     "Views",
+    "Overwrites",
     "Writes",
+    "ChangeStreams",
     "AnalyzerRules",
     "ScanStrategy",
     "RefreshStrategy",
@@ -85,6 +87,7 @@ def install(session: Any, is_wanted: bool | None = None) -> None:
         warn_once(f"use Apache's build of Spark; the optimizer rule does not load in this one ({cause})")
         return
     _keep_insert_options(gateway)
+    _protect_other_tables(gateway)
 
 
 @cache
@@ -106,6 +109,28 @@ def _keep_insert_options(gateway: Any) -> None:
             caller.leave()
 
     DataFrameWriter.insertInto = insert_into  # type: ignore[method-assign,assignment]
+
+
+@cache
+def _protect_other_tables(gateway: Any) -> None:
+    """Wrap ``DataFrameWriter.saveAsTable``, which drops a table of another format before it fails."""
+    from pyspark.sql import DataFrameWriter
+
+    original = DataFrameWriter.saveAsTable
+    checker = _class_loader(gateway).loadClass("crescando.Overwrites$SaveAsTable").newInstance()
+
+    @wraps(original)
+    def save_as_table(
+        writer: Any, name: str, format: str | None = None, mode: str | None = None, *others: Any, **named: Any
+    ) -> None:
+        if writer._spark.sparkContext._gateway is gateway:
+            writer.mode(mode)
+            if format is not None:
+                writer.format(format)
+            checker.check(writer._spark._jsparkSession, writer._jwrite, name)
+        original(writer, name, format, mode, *others, **named)
+
+    DataFrameWriter.saveAsTable = save_as_table  # type: ignore[method-assign,assignment]
 
 
 @cache

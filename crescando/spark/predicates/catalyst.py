@@ -1,0 +1,113 @@
+"""Copy the condition of an analyzed Spark plan from the JVM, with its constant parts evaluated."""
+
+from __future__ import annotations
+
+import struct
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+from crescando.schema import DataType
+from crescando.spark.predicates.sessions import jvm, rejections
+from crescando.spark.pushdown.translation import shared_type
+
+
+class Node(NamedTuple):
+    """An expression of Spark's optimizer, Catalyst.
+
+    Attributes
+    ----------
+    op : str
+        The name of its class.
+    spark_type : str
+        Spark's name for its type.
+    value : object
+        That of a ``Literal``. As in Spark, dates, timestamps and intervals are integers.
+    java : object
+        The expression itself.
+    """
+
+    op: str
+    args: tuple[Node, ...]
+    spark_type: str
+    value: Any
+    java: Any
+
+    @property
+    def type(self) -> DataType | None:
+        """The store's type whose values compare alike, if there is one."""
+        return shared_type(self.spark_type)
+
+
+class Condition(NamedTuple):
+    """The condition of a ``Filter``. If it `uses_clock`, the present time has become a constant."""
+
+    root: Node
+    uses_clock: bool
+
+
+class UnsupportedError(Exception):
+    """The store has no equivalent of an expression, which the argument describes."""
+
+
+def condition_of(plan: Any) -> Condition:
+    """Copy a plan's condition. Raise `RejectedError` if a constant fails, or `UnsupportedError`."""
+    if plan.nodeName() != "Filter":
+        raise UnsupportedError("a condition that is more than a filter")
+    rules = jvm().org.apache.spark.sql.catalyst.optimizer
+    with rejections():
+        plain = rules.ReplaceExpressions.apply(plan)
+        timed = rules.ComputeCurrentTime.apply(plain)
+        return Condition(_copied(timed.condition(), {}), not timed.fastEquals(plain))
+
+
+def is_written_cast(cast: Node) -> bool:
+    """Return whether the user has written a cast, and not Spark's analyzer."""
+    tag = jvm().org.apache.spark.sql.catalyst.expressions.Cast.USER_SPECIFIED_CAST()
+    return bool(cast.java.getTagValue(tag).isDefined())
+
+
+def _copied(java: Any, common: dict[str, Node]) -> Node:
+    """Copy an expression. `common` has the subexpressions that an enclosing ``With`` defines."""
+    op = java.nodeName()
+    if op == "CommonExpressionRef":
+        return common[java.id().toString()]
+    if op == "With":
+        defined = {each.id().toString(): _copied(each.child(), common) for each in _items(java.defs())}
+        return _copied(java.child(), common | defined)
+    spark_type = java.dataType().json().strip('"')
+    if op == "Literal" or java.foldable():
+        value = java.eval(None)
+        # Outside ANSI mode, a misspelt constant would silently select no row.
+        if value is None and op == "Cast" and java.child().eval(None) is not None:
+            raise UnsupportedError(f"{java.child().sql()}, which is not a valid {spark_type}")
+        return Node("Literal", (), spark_type, _python_value(value, shared_type(spark_type)), java)
+    operands = _chain(java, op) if op in ("And", "Or") else _items(java.children())
+    return Node(op, tuple(_copied(each, common) for each in operands), spark_type, None, java)
+
+
+def _chain(java: Any, op: str) -> list[Any]:
+    """Return the operands of nested ANDs or ORs, since Python and the store limit the depth."""
+    operands, pending = [], [java]
+    while pending:
+        if (each := pending.pop()).nodeName() == op:
+            pending += [each.right(), each.left()]
+        else:
+            operands.append(each)
+    return operands
+
+
+def _items(sequence: Any) -> list[Any]:
+    return [sequence.apply(index) for index in range(sequence.size())]
+
+
+def _python_value(value: Any, kind: DataType | None) -> Any:
+    if value is None or kind is None:
+        return value
+    if kind is DataType.STRING:
+        try:
+            return bytes(value.getBytes()).decode()
+        except UnicodeError:
+            raise UnsupportedError("a string that is not valid UTF-8") from None
+    if kind is DataType.FLOAT32:  # Py4J sends only the digits that identify a float.
+        return struct.unpack("f", struct.pack("f", value))[0]
+    return Decimal(value.toString()) if kind.precision else value
