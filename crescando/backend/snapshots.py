@@ -46,6 +46,8 @@ class SnapshotRequests(OutOfBandRequests):
     _waiters: tuple[Waiter, ...] = ()
     """The calls that wait for their pins, oldest first. The loop's lock guards them."""
     _is_pinning = _lacks_snapshots = False
+    _statement_pins: frozenset[PinReplicas] = frozenset()
+    """The open pins of streams, whose leases may be long."""
 
     def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
         """Pin some tables, or all of them together with the other calls that wait."""
@@ -111,6 +113,8 @@ class SnapshotRequests(OutOfBandRequests):
         pin = None if error else done.result()
         if pin is not None:
             pin.n_references = len(waiters)
+            if waiters[0].message.tables:
+                self._statement_pins |= {pin}
         elif error is None or isinstance(error, PluginRefusedError):
             self._lacks_snapshots, error = True, None
         self._is_pinning = False
@@ -121,8 +125,14 @@ class SnapshotRequests(OutOfBandRequests):
             else:
                 waiter.promise.set_result(pin)
 
+    def _release_statement_pins(self) -> None:
+        for pin in self._statement_pins:
+            self._dereference(pin)
+
     def _dereference(self, pin: PinReplicas) -> None:
         pin.n_references -= 1
+        if pin in self._statement_pins:
+            self._statement_pins -= {pin}
         if pin.n_references <= 0 and self._pump.is_running:
             request = partial(PinRequest, question=ReleasePin(pin.id))
             for process in list(self.core.reachable):

@@ -24,6 +24,7 @@ from crescando.engine.scan.programs.facts import OutdatedError
 from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import (
+    ClosedError,
     ConflictError,
     QueryMemoryError,
     ReadCancelledError,
@@ -244,6 +245,15 @@ def test_closed_and_abandoned_streams_free_their_snapshots(embedded):
         eventually(lambda: not n_pins(embedded))
     finally:
         gc.enable()
+
+
+def test_closing_a_session_frees_the_snapshots_of_its_streams(embedded):
+    with embedded.session("reader") as session:
+        stream = session.stream("SELECT * FROM t")
+        assert n_pins(embedded) == 1
+    eventually(lambda: not n_pins(embedded))
+    with pytest.raises(ClosedError):
+        list(stream)
 
 
 def test_a_paused_cursor_frees_its_snapshot_and_keeps_its_rows(store, monkeypatch):

@@ -7,37 +7,44 @@ loses the types of exceptions. So the batches pass through the IPC format, which
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any, NoReturn
 
-import pyarrow as pa
+
+def batch_reader(
+    schema: Any, batches: Iterator[Any], close: Callable[[], None], export: Callable[[object], object]
+) -> Any:
+    """Return a reader of `batches`. It calls `close` when it is closed, and `export` for its C stream."""
+    import pyarrow as pa
+
+    reader = _reader_class()(pa.PythonFile(_Messages(schema, batches), mode="r"))
+    reader._close, reader._export = close, export
+    return reader
 
 
-class BatchReader(pa.RecordBatchStreamReader):  # type: ignore[misc]
-    """Reads `batches`. It calls `close` when it is closed, and `export` for its Arrow C stream."""
+@cache
+def _reader_class() -> Any:
+    import pyarrow as pa
 
-    def __init__(
-        self,
-        schema: Any,
-        batches: Iterator[Any],
-        close: Callable[[], None],
-        export: Callable[[object], object],
-    ) -> None:
-        super().__init__(pa.PythonFile(_Messages(schema, batches), mode="r"))
-        self._close, self._export = close, export
+    class BatchReader(pa.RecordBatchStreamReader):  # type: ignore[misc]
+        _close: Callable[[], None]
+        _export: Callable[[object], object]
 
-    def close(self) -> None:
-        """Release the source of the batches."""
-        self._close()
+        def close(self) -> None:
+            """Release the source of the batches."""
+            self._close()
 
-    def __arrow_c_schema__(self) -> object:
-        return self.schema.__arrow_c_schema__()
+        def __arrow_c_schema__(self) -> object:
+            return self.schema.__arrow_c_schema__()
 
-    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._export(requested_schema)
+        def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+            return self._export(requested_schema)
 
-    def __array__(self, *_: object, **__: object) -> NoReturn:
-        """Refuse, since NumPy and pandas would otherwise take each batch for one row."""
-        raise TypeError("an Arrow reader yields batches, not rows; use reader.read_pandas() or .read_all()")
+        def __array__(self, *_: object, **__: object) -> NoReturn:
+            """Refuse, since NumPy and pandas would otherwise take each batch for one row."""
+            raise TypeError("an Arrow reader yields batches, not rows; use its read_pandas() or read_all()")
+
+    return BatchReader
 
 
 class _Messages:

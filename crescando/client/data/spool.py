@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import shutil
 import tempfile
 import threading
@@ -12,6 +11,7 @@ from typing import IO, NamedTuple
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.data.room import array_bytes
+from crescando.engine.statement.relations import decode_copy, encode_copy
 from crescando.errors import ReadLostError
 from crescando.types import Position
 
@@ -20,8 +20,12 @@ MEMORY_BYTES = 32 << 20
 
 
 class _Extent(NamedTuple):
+    """A page whose columns are in the file."""
+
     start: int
     n_bytes: int
+    position: Position
+    names: tuple[str, ...]
 
 
 class Spool:
@@ -86,7 +90,8 @@ class Spool:
                 self._file.close()
 
     def _write(self, page: Answer) -> _Extent | None:
-        data = pickle.dumps((page.position, page.names, page._pages()), pickle.HIGHEST_PROTOCOL)
+        (columns,) = page._pages()
+        data = encode_copy(range(len(columns)), columns)
         try:
             if self._file is None:
                 self._file_bytes_max = shutil.disk_usage(tempfile.gettempdir()).free // 2
@@ -98,7 +103,7 @@ class Spool:
                 return None
         except OSError:
             return None
-        extent = _Extent(self._file_bytes, len(data))
+        extent = _Extent(self._file_bytes, len(data), page.position, page.names)
         self._file_bytes += len(data)
         return extent
 
@@ -106,10 +111,10 @@ class Spool:
         assert self._file is not None
         try:
             self._file.seek(extent.start)
-            position, names, pages = pickle.loads(self._file.read(extent.n_bytes))
+            columns = tuple(decode_copy(self._file.read(extent.n_bytes)).values())
         except OSError as error:
             raise ReadLostError(
                 f"the temporary file with the rest of the result cannot be read ({error}); "
                 "check the directory in TMPDIR, and run the query again"
             ) from error
-        return Answer(Position(position), Position(position), PagedBlock.whole(names, pages))
+        return Answer(extent.position, extent.position, PagedBlock.whole(extent.names, [columns]))

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from crescando._signals import ends_work
 from crescando._threads import Future
 from crescando.client.data.answer import Answer
+from crescando.client.data.arrow_reader import batch_reader
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
@@ -165,11 +166,9 @@ class AnswerStream:
         Its types are those of `Answer.to_arrow`, except that ``vardecimal`` values are strings: the scale
         that would hold them all is unknown until the last page. Closing the reader closes the stream.
         """
-        from crescando.client.data.arrow_reader import BatchReader
-
         self._check_unread(None)
         batches = _Batches(self)
-        return BatchReader(self._arrow_schema(), batches, self.close, batches.export)
+        return batch_reader(self._arrow_schema(), batches, self.close, batches.export)
 
     def _arrow_schema(self) -> Any:
         from crescando.client.data.arrow_results import record_batches
