@@ -463,6 +463,12 @@ def test_pandas_does_not_take_pages_for_rows(embedded, method):
         pd.DataFrame(getattr(embedded, method)("SELECT * FROM t"))
 
 
+def test_a_reader_passes_its_remaining_batches_to_a_cast(embedded):
+    reader = embedded.arrow_reader("SELECT * FROM t")
+    first, rest = reader.read_next_batch(), reader.cast(reader.schema).read_all()
+    assert first.to_pylist() + rest.to_pylist() == embedded.sql("SELECT * FROM t").dicts()
+
+
 def test_pages_can_be_awaited(embedded):
     async def read():
         stream, pages = embedded.stream(JOIN), []

@@ -1,7 +1,8 @@
 """A ``pyarrow.RecordBatchReader`` that reports when it is closed or exported.
 
 ``RecordBatchReader.from_batches`` does neither, and cannot build a subclass. A reader from the C interface
-loses the types of exceptions. So the batches pass through the IPC format, which copies them once.
+loses the types of exceptions. So the class derives from the reader of the IPC format. Only C++ consumers use
+that format, which copies each batch once.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ def batch_reader(
     import pyarrow as pa
 
     reader = _reader_class()(pa.PythonFile(_Messages(schema, batches), mode="r"))
-    reader._close, reader._export = close, export
+    reader._batches, reader._close, reader._export = batches, close, export
     return reader
 
 
@@ -27,8 +28,17 @@ def _reader_class() -> Any:
     import pyarrow as pa
 
     class BatchReader(pa.RecordBatchStreamReader):  # type: ignore[misc]
+        _batches: Iterator[Any]
         _close: Callable[[], None]
         _export: Callable[[object], object]
+
+        def read_next_batch(self) -> Any:
+            """Return the next batch, or raise `StopIteration`."""
+            return next(self._batches)
+
+        def read_all(self) -> Any:
+            """Return the remaining batches as a table."""
+            return pa.Table.from_batches(list(self._batches), self.schema)
 
         def close(self) -> None:
             """Release the source of the batches."""
