@@ -106,7 +106,7 @@ test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 
 # The lock file has the newest version. Those before 4.1 have only the functions.
 SPARK_VERSIONS ?= 3.5 4.0 4.1 4.2
-SPARK_FUNCTION_TESTS := tests/spark/test_versions.py tests/spark/test_lookup.py
+SPARK_FUNCTION_TESTS := $(patsubst %,tests/spark/test_%.py,versions lookup predicate_meanings predicate_routes)
 test-spark-versions: $(SPARK_VERSIONS:%=test-spark-%) ## Run the connector's tests on the earlier versions of Spark
 
 test-spark-%: $(READY)

@@ -30,6 +30,20 @@ print(load(before.selectExpr("id + 10 AS id", "amount", "note"), table, **at).in
 print(sorted(row.id for row in before.collect()))
 print(lookup(spark.range(12, 13), table, "id", **at).first().amount)
 print(spark.read.format("crescando").load(table=table, **at).count())
+spark.conf.set("spark.sql.session.timeZone", "UTC")
+day = "CAST(from_epoch(amount) AS date) = '1970-01-01' AND id / 2 = 1"
+print(extract(spark, table, day, **at).count())
+print(spark.read.format("crescando").load(table=table, where=day.split(" AND ")[0], **at).count())
+spark.conf.set("spark.sql.session.timeZone", "Europe/Berlin")
+for read in (
+    lambda: extract(spark, table, day, **at),
+    lambda: extract(spark, table, "id / 2 = 1", **at),
+    lambda: spark.read.format("crescando").load(table=table, where=day.split(" AND ")[0], **at).count(),
+):
+    try:
+        read()
+    except Exception as error:
+        print("without Spark Connect" in str(error))
 """
 
 
@@ -77,4 +91,4 @@ def test_a_client_of_a_real_server_extracts_loads_and_looks_up(at, table, tmp_pa
             output = subprocess.check_output(client, text=True, timeout=2 * PATIENCE_S)
         finally:
             os.killpg(server.pid, signal.SIGKILL)
-    assert output.splitlines() == ["2", "[2, 3]", "7", "5"]
+    assert output.splitlines() == ["2", "[2, 3]", "7", "5", "2", "5", "True", "True", "True"]

@@ -56,7 +56,7 @@ class Comparison:
 
 
 def compare(spark, store, at, zone, is_ansi, n_predicates):
-    """Return the predicates that select wrong rows, and how often each outcome has occurred."""
+    """Return the first predicate that selects wrong rows, if any, and how often each outcome has occurred."""
     generator = Generator(f"{zone} {is_ansi}", zone)
     comparison, wrong, outcomes = Comparison(spark, store, at, generator), [], Counter()
     with settings(spark, {"spark.sql.session.timeZone": zone, "spark.sql.ansi.enabled": str(is_ansi)}):
@@ -69,6 +69,8 @@ def compare(spark, store, at, zone, is_ansi, n_predicates):
                 outcomes[outcome] += session is not None
                 if rows not in (None, expected):
                     wrong.append((written, outcome, session is not None, sorted({*rows} ^ {*expected})[:3]))
+            if wrong:
+                break
     return wrong, outcomes
 
 
@@ -171,6 +173,28 @@ def schema(store):
 def test_a_predicate_without_doubts_needs_no_session(schema, written):
     predicate = resolve_predicate(written, schema, None)
     assert (predicate.sql, predicate.assumes_utc) == (written, False)
+
+
+@full_only
+def test_a_long_list_of_times_is_translated(spark, schema):
+    days = ", ".join(f"DATE '{dt.date(2026, 1, 1) + dt.timedelta(days=n)}'" for n in range(600))
+    with settings(spark, {"spark.sql.session.timeZone": "Europe/Berlin"}):
+        assert (
+            "'2025-12-31 23:00:00+00:00'"
+            in resolve_predicate(f"ts IN ({days})", schema, session_of(spark)).sql
+        )
+
+
+@full_only
+def test_a_view_refuses_another_spelling_like_its_table(spark, store, at):
+    name, token = fresh("tokens"), "00000000-0000-0000-0000-00000000000a"
+    with store.subsession(dialect="postgres") as postgres:
+        postgres.sql(f"CREATE TABLE {name} (token uuid)")
+        postgres.sql(f"INSERT INTO {name} VALUES ('{token}')")
+    store.sql(f"CREATE VIEW {name}_view AS SELECT * FROM {name}")
+    assert extract(spark, f"{name}_view", f"token = '{token}'", **at).count() == 1
+    with pytest.raises(StatementError, match="as Spark shows"):
+        extract(spark, f"{name}_view", f"token = '{token.upper()}'", **at)
 
 
 @pytest.mark.parametrize("is_remote", [False, True])

@@ -24,7 +24,7 @@ from crescando.expressions.interval import UNITS, parts_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spark import versions
 from crescando.spark.types import spark_type
-from crescando.sql.column_input import input_of
+from crescando.sql.column_input import input_of, with_normal_form
 from crescando.sql.constant import AssumedUtc, Numeral
 from crescando.sql.lexicon import QUOTED, STRING
 
@@ -54,6 +54,8 @@ _TIMESTAMP = re.compile(
     rf"{_DATE}([ T]\d\d:\d\d(:\d\d(\.\d{{1,6}})?(?P<zone>Z| UTC|[-+]\d\d(:\d\d)?)?)?)?", re.ASCII
 )
 _PRINTED_TIME = r"\d\d:\d\d:\d\d(\.\d{0,5}[1-9])?"
+_RESPELLED = re.compile(r"(?s).* |[\[{].*|(?![0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})[-0-9a-fA-F]{32,39}")
+"""Strings that ``char(n)``, ``jsonb`` or ``uuid`` may normalize."""
 
 _QUOTIENT_DIGITS = 2
 """Spark rounds a quotient of decimals, but too finely to affect a comparison with so few decimal places."""
@@ -95,10 +97,12 @@ class _Operand(NamedTuple):
 
 
 def doubts_about(written: str, table: TableSchema) -> Doubts:
-    """Examine a predicate on a table. Raise `StatementError` unless the store accepts it."""
-    expression = expr(written)
-    Binder(table, {}).predicate(expression)
-    examiner = _Examiner(table)
+    """Examine a predicate on a table or view. Raise `StatementError` unless the store accepts it."""
+    # A view does not record which of its columns are normalized. Neither it nor a new table has column ids.
+    columns = tuple(map(with_normal_form, table.columns)) if table.view else table.columns
+    expression, bindable = expr(written), TableSchema(table.name, columns, "").with_ids(0)
+    Binder(bindable, {}).predicate(expression)
+    examiner = _Examiner(bindable, is_view=bool(table.view))
     for token in _TOKEN.findall(written):
         examiner.token(token)
     examiner.visit(expression)
@@ -119,8 +123,8 @@ def is_plain_pattern(pattern: str) -> bool:
 
 
 class _Examiner:
-    def __init__(self, table: TableSchema) -> None:
-        self._table, self.doubts = table, Doubts()
+    def __init__(self, table: TableSchema, *, is_view: bool) -> None:
+        self._table, self._is_view, self.doubts = table, is_view, Doubts()
 
     def token(self, token: str) -> None:
         doubts, is_string = self.doubts, token.startswith("'")
@@ -185,8 +189,13 @@ class _Examiner:
                     self.doubts.spelling = self.doubts.spelling or as_sql(part)
             elif _is_temporal(one.type):
                 self._compare_time(op, one, other, part)
-            elif one.type.is_float and _is_rounded(one, other):
+            elif _is_rounded(one, other) or self._may_be_normalized(one, other):
                 self._in_dialect(part)
+
+    def _may_be_normalized(self, value: _Operand, other: _Operand) -> bool:
+        """Return whether a view's string column, whose type is not recorded, may match other spellings."""
+        is_untyped = self._is_view and value.column is not None and not value.column.declared
+        return is_untyped and isinstance(other.constant, str) and bool(_RESPELLED.fullmatch(other.constant))
 
     def _compare_time(self, op: str, time: _Operand, other: _Operand, part: Expr) -> None:
         if isinstance(time.constant, AssumedUtc):
@@ -355,6 +364,8 @@ def _mirrored(op: str) -> str:
 
 def _is_rounded(real: _Operand, other: _Operand) -> bool:
     """Return whether Spark may round an exact number to compare it with a float, which the store does not."""
+    if not real.type.is_float:
+        return False
     if isinstance(real.constant, float):
         return type(real.constant) is float and abs(real.constant) >= 1e15 and not other.type.is_float
     if not other.type.is_integer:

@@ -16,7 +16,7 @@ RESOLVED_OPTION = "crescando.predicate"
 CONDITION_OPTION = "crescando.condition"
 """The option with which ``Overwrites.java`` marks a write that has a condition in Spark's own syntax."""
 
-NEEDS_JVM = "use a session from crescando.spark.configure, without Spark Connect"
+NEEDS_JVM = "use a session with pushdown, from crescando.spark.configure and without Spark Connect"
 
 _SHOWN_CHARACTERS = 200
 

@@ -38,7 +38,7 @@ def resolve_predicate(written: str, table: TableSchema, session: Session | None)
         If the predicate is invalid, or the store cannot select the rows that Spark would.
     """
     try:
-        doubts = doubts_about(written, _bindable(table))
+        doubts = doubts_about(written, table)
     except StatementError as error:
         if not isinstance(session, ClassicSession):
             raise
@@ -126,7 +126,7 @@ def _translated(written: str, plan: Any, table: TableSchema, session: ClassicSes
             written, f"uses {error}, which the store cannot evaluate as Spark does", _SIMPLER
         ) from None
     try:
-        spelling = doubts_about(sql, _bindable(table)).spelling
+        spelling = doubts_about(sql, table).spelling
     except StatementError as error:
         problem = error.message if isinstance(error, PredicateError) else str(error)
         raise refusal(written, f"cannot be evaluated by the store ({problem})", _SIMPLER) from None
@@ -163,8 +163,3 @@ def _require_no_translation(written: str, doubts: Doubts) -> None:
     if doubts.dialect:
         problem = f"has {doubts.dialect}, which may mean something else to the store than to Spark"
         raise refusal(written, problem, f"{NEEDS_JVM}; {_SIMPLER}")
-
-
-def _bindable(table: TableSchema) -> TableSchema:
-    """Return a schema whose columns have ids, also for a view or a table that is yet to be created."""
-    return TableSchema(table.name, table.columns, "").with_ids(0)

@@ -110,6 +110,8 @@ def rejections() -> Iterator[None]:
         errors.DateTimeException,
         errors.ArithmeticException,
         errors.SparkRuntimeException,
+        errors.SparkUpgradeException,
+        errors.UnsupportedOperationException,
     )
     try:
         with _silenced("SQLQueryContextLogger"):

@@ -173,7 +173,11 @@ class Translator:
             case "In", [value, *items] if items:
                 _require(value.type is not None, value)
                 tested = self.sql(value) if value.op == "Literal" else self._compared(value)
-                return f"({tested} IN ({', '.join(map(self._compared, items))}))"
+                listed = list(map(self._compared, items))
+                if all(each.op == "Literal" for each in items):
+                    # The store limits the tokens of a predicate, but a list of untyped constants is one.
+                    listed = [each.removeprefix("DATE ").removeprefix("TIMESTAMP ") for each in listed]
+                return f"({tested} IN ({', '.join(listed)}))"
             case "CaseWhen", branches:
                 pairs = zip(branches[:-1:2], branches[1::2], strict=True)
                 cases = " ".join(
