@@ -116,6 +116,7 @@ class ClientDriver:
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self.store_failure: Callable[[], str] = str
         """Returns why the embedded store cannot work, or an empty string."""
+        self.is_remote = False
         self.is_guest: Callable[[], bool] = bool
         """See `Backend.is_guest`."""
         self.read_directly: Callable[[Shape, Any], tuple[int, list[tuple[Any, ...]]] | None] | None = None

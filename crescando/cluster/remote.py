@@ -200,6 +200,7 @@ class RemoteCluster(Administration):
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
         backend.read_refusal = self._description.read_refusal
+        backend.is_remote = not backend.has_replica
         backend.timeout_s, backend.reserves = self._timeout_s, self._reserves
         return backend
 

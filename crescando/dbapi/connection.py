@@ -372,6 +372,8 @@ class Cursor:
         self._start(operation)
         with translated():
             result = self.connection._run(operation, parameters)
+            if isinstance(result, AnswerStream) and result._secure is not None:
+                result._secure()
         if isinstance(result, AnswerStream):
             self._stream = StreamedRows(result)
             self.description = tuple(map(_described, result.names, result.types))

@@ -16,6 +16,7 @@ import numpy as np
 
 import crescando
 from crescando import dbapi
+from crescando.certificates import Authority
 from crescando.errors import MemoryFullError
 from crescando.spec import ClusterSpec, StorageLimits
 
@@ -23,8 +24,8 @@ BATCH_ROWS = 8_000
 TIMEOUT_S = 120
 HOLDER = """
 import crescando, sys
-store = crescando.open(sys.argv[1], shared=True, timeout_s=120)
-print("ready", flush=True)
+store = crescando.open(sys.argv[1], shared=sys.argv[2] == "shared", timeout_s=120)
+print("ready" if sys.argv[2] == "shared" else store.serve(tls=sys.argv[3]), flush=True)
 input()
 store.close()
 """
@@ -80,12 +81,16 @@ class Run:
         program, options = self.program, {"timeout_s": TIMEOUT_S}
         if program["storage_mib"]:
             options["spec"] = ClusterSpec(storage=StorageLimits(memory_bytes=program["storage_mib"] << 20))
-        if program["place"] == "shared":
-            command = [sys.executable, "-c", HOLDER, str(self.path)]
+        if (place := program["place"]) in ("shared", "served"):
+            Authority.create(certs := self.path.with_name("certs")).issue("client/app")
+            command = [sys.executable, "-c", HOLDER, self.path, place, certs]
             self.holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-            assert self.holder.stdout.readline() == "ready\n"
-            self.store = crescando.open(self.path, shared=True, **options)
-        elif program["place"] == "partitions":
+            url = self.holder.stdout.readline().strip()
+            if place == "shared":
+                self.store = crescando.open(self.path, shared=True, **options)
+            else:
+                self.store = crescando.connect(url, tls=certs, **options)
+        elif place == "partitions":
             self.store = crescando.open(storages=3, replication=1, **options)
         else:
             self.store = crescando.open(**options)

@@ -16,19 +16,21 @@ from tests.releases.interpreter import QUERIES, WRITES
 
 INTERPRETER = Path(__file__).with_name("interpreter.py")
 SIZES = [(30_000, 400), (65_000, 0), (66_000, 50), (150_000, 0), (150_000, 100), (450_000, 0), (450_000, 100)]
-READERS = ["cursor", "cursor", "cursor", "cursor in a transaction", "committed cursor", "stream", "arrow"]
+CURSORS = ["cursor", "cursor", "cursor", "cursor in a transaction", "committed cursor"]
 PAGE_WRITES = ["archive the page", "backfill the page"]
 
 
 def generate(seed):
     rng = random.Random(f"release {seed}")
     n_rows, width = rng.choice(SIZES)
-    place = rng.choice(["embedded", "embedded", "embedded", "shared", "shared", "partitions"])
+    place = rng.choice(["embedded", "embedded", "embedded", "shared", "shared", "served", "partitions"])
     limit = rng.choice(["none", "process", "half", "full"] if place == "embedded" else ["none", "process"])
     table_mib = ((n_rows + 30_000) * (max(width, 8) + 24) >> 20) + 4
     steps = [["open"], *[["fill"]] * (limit == "full")]
     n_readers = rng.choice([1, 1, 2])
-    steps += [["declare", rng.choice(READERS), rng.choice(sorted(QUERIES))] for _ in range(n_readers)]
+    # Release 0.6.0 had no streams, and they do not outlive a served store.
+    readers = CURSORS if place == "served" else [*CURSORS, "stream", "arrow"]
+    steps += [["declare", rng.choice(readers), rng.choice(sorted(QUERIES))] for _ in range(n_readers)]
     events = []
     for name in rng.sample([*WRITES, *PAGE_WRITES * 3], rng.randint(1, 4)):
         fetch = ["fetch", rng.randrange(n_readers), 1]
@@ -39,6 +41,8 @@ def generate(seed):
         events.insert(
             rng.choice([0, rng.randrange(len(events))]), ["end_holder", rng.choice(["kill", "close"])]
         )
+    if place == "served":
+        events = [*events[: rng.choice([0, 2])], ["end_holder", rng.choice(["kill", "close"])]]
     if rng.random() < 0.15:
         events.insert(rng.randrange(len(events)), ["pause", 2.5])
     return {

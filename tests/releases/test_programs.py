@@ -18,9 +18,10 @@ def test_a_program_succeeds_as_in_the_earlier_releases(seed):
     assert regression(program) is None, program
 
 
-def test_the_cursor_that_release_0_7_0_loses_is_found():
+@pytest.mark.parametrize("place", scaled(["served"], ["served", "shared"]))
+def test_the_cursor_that_release_0_7_0_loses_is_found(place):
     steps = [["open"], ["declare", "cursor", "numbers"], ["end_holder", "kill"], ["finish", 0]]
     limits = {"process_mib": 0, "storage_mib": 0, "is_full": False}
-    program = {"place": "shared", "n_rows": 400_000, "width": 0, **limits, "steps": steps}
+    program = {"place": place, "n_rows": 400_000, "width": 0, **limits, "steps": steps}
     assert "succeeds in 0.6.0" in regression(program, releases=["0.6.0"], tested="0.7.0")
     assert regression(program) is None

@@ -5,6 +5,7 @@ memory of the snapshot (`roles.storage.bulk.pin_worker`), so all parts begin wit
 A storage process that ends can preserve nothing, and the client therefore reads ahead:
 
 - A moderate rest at once, if the snapshot may be lost without warning; see `SnapshotPages.secure`.
+- The same for a cursor on a remote cluster, unless its rest is larger; see `SnapshotPages.secure_cursor`.
 - A moderate rest in a thread, once the consumer pauses.
 - Any rest up to the memory limit in a thread, before the holder of a shared directory exits.
 """
@@ -129,6 +130,15 @@ class SnapshotPages:
         if self._dispatcher.backend.is_guest() or not can_stream:
             with suppress(ReadFailedError):  # The consumer gets it after the pages that precede it.
                 self._spool(self._read_ahead_bytes, Deadline(timeout_s), guard.GUARD.get())
+
+    def secure_cursor(self) -> None:
+        """Read a moderate rest now, since a remote replica may fail, and the others may differ in order.
+
+        A larger rest is not touched: it would delay the first rows, and still depend on the replica.
+        """
+        if self._bytes_left() <= self._read_ahead_bytes:
+            with suppress(ReadFailedError):
+                self._spool(self._read_ahead_bytes, Deadline(self._timeout_s), None)
 
     def _spool(self, bytes_max: int, deadline: Deadline, outer: guard.Guard | None) -> None:
         """Read about `bytes_max` ahead into the spool's file or, without one, if all fits into memory."""

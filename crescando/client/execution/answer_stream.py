@@ -45,11 +45,19 @@ class AnswerStream:
         See `Answer`.
     """
 
-    def __init__(self, first: Answer, rest: Iterator[Answer], release: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        first: Answer,
+        rest: Iterator[Answer],
+        release: Callable[[], None],
+        secure: Callable[[], None] | None = None,
+    ) -> None:
         self.names, self.types = first.names, first.types
         self.position, self.warnings = first.position, first.warnings
         self._first: Answer | None = first
         self._rest, self._release = rest, release
+        self._secure = secure
+        """Reads the rest ahead for a cursor, which must outlive a remote replica; None if there is none."""
         self._whole: Answer | None = None
         """The complete result, if the stream only slices it and no page has been read."""
         self._no_rows = Answer.of(first.position, first.names, first._no_rows())
@@ -75,7 +83,7 @@ class AnswerStream:
 
     def mapped(self, convert: Callable[[Answer], Answer]) -> AnswerStream:
         """Return an unread stream with each page converted. It replaces this one."""
-        return AnswerStream(convert(next(self)), map(convert, self), self.close)
+        return AnswerStream(convert(next(self)), map(convert, self), self.close, self._secure)
 
     def __iter__(self) -> Self:
         return self
@@ -118,6 +126,7 @@ class AnswerStream:
         interrupted = ReadLostError("reading the result was interrupted; run the query again")
         self._error = self._error or (error if isinstance(error, Exception) else interrupted)
         self._first, self._whole, self._rest, self._batches = None, None, iter(()), []
+        self._secure = None
         release, self._release = self._release, _do_nothing
         release()
 
@@ -128,6 +137,14 @@ class AnswerStream:
             future.set_result(next(self))
         else:
             WorkerPool(1, "crescando-page", is_daemon=True).submit(future, partial(next, self, None))
+        return PageHandle(self, future)
+
+    def _secure_nowait(self) -> PageHandle | None:
+        """Call `_secure` in a thread, if there is one, and return a handle that yields None."""
+        if self._secure is None:
+            return None
+        future = Future[Answer | None]()
+        WorkerPool(1, "crescando-page", is_daemon=True).submit(future, self._secure)
         return PageHandle(self, future)
 
     def read_all(self) -> Answer:

@@ -355,6 +355,11 @@ class Backend(Protocol):
         """
         ...
 
+    @property
+    def is_remote(self) -> bool:
+        """Whether it has connected to a cluster or a served store, whose processes may end at any time."""
+        ...
+
     def is_guest(self) -> bool:
         """Return whether another process holds its shared directory, and so may end without warning."""
         ...

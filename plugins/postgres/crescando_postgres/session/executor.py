@@ -675,8 +675,10 @@ class Executor:
         portal = Portal(plan, (), (int(command.is_binary),), plan.size, self.transaction.n_savepoints)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
         portal.result = await self.run(plan, parameters, is_last)
-        if portal.result.pages is not None and command.can_scroll:
-            portal.result.pages.kept_bytes_max = inf if command.must_scroll else SCROLL_BYTES_MAX
+        if (pages := portal.result.pages) is not None:
+            if command.can_scroll:
+                pages.kept_bytes_max = inf if command.must_scroll else SCROLL_BYTES_MAX
+            await pages.secure()
         self.portals.add(command.name, portal, outer.text)
 
     def _cursor(self, name: str) -> Portal:

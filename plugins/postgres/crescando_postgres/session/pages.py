@@ -68,6 +68,15 @@ class Pages:
             self.close()
             raise
 
+    async def secure(self) -> None:
+        """Make the rows of a cursor or a suspended portal independent of a remote replica."""
+        with self.closed_on_error():
+            try:
+                if (handle := self._stream._secure_nowait()) is not None:
+                    await self._interrupts.wait(handle)
+            except CrescandoError as error:
+                raise self._explain(error) from None
+
     async def reach(self, index: int) -> None:
         """Fetch pages up to the one with a row, or up to the end."""
         with self.closed_on_error():

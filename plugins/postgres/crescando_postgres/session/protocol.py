@@ -658,6 +658,8 @@ class Session:
             result = portal.result = await self._executor.run(plan, portal.parameters, is_last, replan)
             if n_rows and type(plan.command) is Fetch:  # The cursor may move before the next Execute.
                 result = portal.result = await complete(result)
+            elif n_rows and result.pages is not None:
+                await result.pages.secure()
             self._statistics.record(self._login, plan, result, began_s)
         if self._undescribed is not None:
             self._answer_describe()
