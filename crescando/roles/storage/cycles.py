@@ -264,10 +264,15 @@ def _measure(engine: Engine, limits: ReclaimBytes, other_bytes: int) -> Mapping[
         return statistics
     engine.reclaim()
     statistics = engine.statistics()
-    if statistics["bytes"] + other_bytes > limits.full and can_prepare(engine):
+    if statistics["bytes"] + other_bytes <= limits.full:
+        return statistics
+    _reclaim_at_any_cost(engine)
+    return engine.statistics()
+
+
+def _reclaim_at_any_cost(engine: Engine) -> None:
+    if can_prepare(engine):
         engine.reclaim(is_last_resort=True)
-        statistics = engine.statistics()
-    return statistics
 
 
 @dataclass(slots=True)
