@@ -48,12 +48,18 @@ class PageSpan:
 
 def row_sizes(values: Sequence[Value], n_rows: int) -> I64:
     """Return the bytes of each row, including its strings; all zeros if the rows certainly fit one page."""
-    sizes = np.zeros(n_rows, np.int64)
     if fit_one_page(values, n_rows):
-        return sizes
+        return np.zeros(n_rows, np.int64)
+    sizes = string_sizes(values, n_rows)
+    # Use the type's width, since the stored width and the presence of a mask depend on the layout.
+    sizes += sum([PHYSICAL[value.type].itemsize + 1 for value in values])
+    return sizes
+
+
+def string_sizes(values: Sequence[Value], n_rows: int) -> I64:
+    """Return the bytes of each row's strings."""
+    sizes = np.zeros(n_rows, np.int64)
     for value in values:
-        # Use the type's width, since the stored width and the presence of a mask depend on the layout.
-        sizes += PHYSICAL[value.type].itemsize + 1
         if value.dictionary is not None:
             codes = np.ascontiguousarray(value.data, np.int32)
             if value.valid is not None:

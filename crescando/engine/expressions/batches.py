@@ -7,6 +7,7 @@ Nothing is estimated. All rows are tried at once, and an allocation that is too 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import TypeVar
 
 import numpy as np
 
@@ -17,6 +18,8 @@ from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value, as_integers, concatenate, new_dictionary, recode
 from crescando.engine.guard import BATCH_BYTES, IS_DIVISIBLE, BatchTooLargeError
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
+
+T = TypeVar("T")
 
 Operator = Callable[[Apply, RowFrame], Value]
 
@@ -43,6 +46,26 @@ def in_batches(apply: Operator, term: Apply, frame: RowFrame) -> Value:
     return _joined(apply, term, frame, rows, n_rows).take(index)
 
 
+def bounded_batches(work: Callable[[int, int], T], start: int, stop: int, n_rows: int) -> Iterator[T]:
+    """Yield ``work(first, end)`` for batches that cover a range of rows, beginning with `n_rows`.
+
+    Unlike with `in_batches`, the caller sees the strings of one batch before the next is computed, and so can
+    stop. A batch that is too large is repeated with fewer rows, so `work` must evaluate before any effect.
+    """
+    n_fitting = 0
+    while start < stop:
+        end = min(start + n_rows, stop)
+        try:
+            result = guard.call_with(IS_DIVISIBLE, end - start > 1, work, start, end)
+        except BatchTooLargeError as error:
+            n_rows, n_fitting = _fewer(end - start, error.n_bytes), 0
+            continue
+        yield result
+        start, n_fitting = end, n_fitting + 1
+        if n_fitting % _GROWTH_STREAK == 0:
+            n_rows *= 2
+
+
 def _fewer(n_rows: int, n_bytes: int) -> int:
     """Return the size of the next attempt. It leaves room for rows that are longer than the average."""
     return max(n_rows * BATCH_BYTES // (2 * n_bytes), 1)
@@ -52,21 +75,14 @@ def _joined(apply: Operator, term: Apply, frame: RowFrame, rows: I64, n_rows: in
     """Evaluate some rows of a frame, beginning with batches of `n_rows`."""
     dictionary = new_dictionary(term.type) if term.type.is_textual else None
     parts, lengths = list[Value](), list[int]()
-    start = n_fitting = 0
-    while start < len(rows):
+
+    def evaluated(start: int, stop: int) -> tuple[int, Value]:
         guard.check()
-        batch = rows[start : start + n_rows]
-        try:
-            part = guard.call_with(IS_DIVISIBLE, len(batch) > 1, apply, term, _restricted(frame, batch))
-        except BatchTooLargeError as error:
-            n_rows, n_fitting = _fewer(len(batch), error.n_bytes), 0
-            continue
-        part = part.broadcast(len(batch))
+        return stop - start, apply(term, _restricted(frame, rows[start:stop])).broadcast(stop - start)
+
+    for length, part in bounded_batches(evaluated, 0, len(rows), n_rows):
         parts.append(part if dictionary is None else recode(part, dictionary))
-        lengths.append(len(batch))
-        start, n_fitting = start + len(batch), n_fitting + 1
-        if n_fitting % _GROWTH_STREAK == 0:
-            n_rows *= 2
+        lengths.append(length)
     return concatenate(parts, lengths)
 
 

@@ -28,6 +28,7 @@ from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import RowFrame, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors, Value, concatenate, empty, merge_errors, to_column
+from crescando.engine.guard import IS_DIVISIBLE, BatchTooLargeError, call_with
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.pinned_rows import Chosen, RowsByStrip, RowsInOrder
 from crescando.engine.scan.match.group import ShapeGroup
@@ -77,7 +78,7 @@ class ScanPinnedRead:
         self._matcher = Matcher(plan, self._constants, every, table, evaluator)
         (self._range,) = operation.scope
         self._n_subranges = n_subranges
-        self._row_bytes = self._estimate_row_bytes(plan.shape)
+        self._row_bytes = self._usual_row_bytes = self._estimate_row_bytes(plan.shape)
         self._failures = RowFailures()
         self._n_wanted: float = inf
         """The matches after which the next page is ready."""
@@ -197,13 +198,22 @@ class ScanPinnedRead:
         while not self._failures.smallest:
             chosen, after = self._found.page(min(strip, self._n_subranges), offset, n_rows_max)
             n_rows = sum(len(rows) for _, rows in chosen)
-            columns = self._columns(chosen) if n_rows <= 1 else PAGE.attempt(self._columns, chosen)
-            if columns is None:  # The computed strings are long, and those of later pages will be too.
+            try:
+                columns = self._columns(chosen) if n_rows <= 1 else PAGE.attempt(self._columns, chosen)
+            except (
+                BatchTooLargeError
+            ) as error:  # The strings are long, and those of the next page may be too.
+                self._row_bytes = max(error.n_bytes // n_rows, self._row_bytes)
+                n_rows_max = min(self._page_rows(bytes_max), n_rows // 2)
+                continue
+            if columns is None:
                 n_rows_max = max(n_rows // _PARTS, 1)
                 self._row_bytes = max(bytes_max // n_rows_max, self._row_bytes)
             elif columns is _TOO_LONG:
                 n_rows_max = max(n_rows // 2, 1)
             elif not self._failures.smallest:
+                if 4 * sum(each.strings.n_bytes for each in columns) < bytes_max:  # The long ones have ended.
+                    self._row_bytes = max(self._row_bytes // 2, self._usual_row_bytes)
                 return Strips(tuple(each.name for each in self._shape.projections), columns, *after)
         failure = self._failures.smallest[0]
         return ReadFault(failure.key, failure.cause.message)
@@ -212,7 +222,7 @@ class ScanPinnedRead:
         """Return the outputs of some rows, or `_TOO_LONG`. A row error only adds to the failures."""
         lengths = [len(rows) for _, rows in chosen]
         with np.errstate(all="ignore"):
-            parts = [self._outputs(segment, rows) for segment, rows in chosen]
+            parts = [call_with(IS_DIVISIBLE, sum(lengths) > 1, self._outputs, *each) for each in chosen]
         if self._failures.smallest or not parts:
             return tuple(to_column(empty(each.term.type)) for each in self._shape.projections)
         values = [concatenate(each, lengths) for each in zip(*parts, strict=True)]

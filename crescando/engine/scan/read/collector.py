@@ -24,6 +24,7 @@ import numpy as np
 from crescando.engine import paging
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.batches import bounded_batches
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import RowFrame, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
@@ -38,6 +39,7 @@ from crescando.engine.paging import (
     fit_one_page,
     paginate,
     row_sizes,
+    string_sizes,
 )
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
@@ -104,6 +106,11 @@ class Collector:
         self._n_computed = len(self._terms) - len(self._late)
         outputs = [projection.term for projection in shape.projections]
         self._rows = AllRows(outputs)
+        self._computed_bytes: I64 | None = None
+        """For capped reads of all rows, the size of the strings that each has computed."""
+        computes_strings = any(isinstance(term, Apply) and term.type.is_textual for term in outputs)
+        if shape.is_capped and shape.limit is None and computes_strings and not shape.is_grouped:
+            self._computed_bytes = np.zeros(len(group.members), np.int64)
         given = [term for term in outputs if isinstance(term, Parameter)]
         if shape.limit is not None and len(given) == len(outputs):
             values = list(map(group.constants.scalar, given))
@@ -149,9 +156,20 @@ class Collector:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
         step = max(VALUES_MAX // max(self._n_computed, 1), 1)
         step = step if self._grouping is None else min(step, _CACHED_PAIRS)
-        for start in range(0, len(rows), step):
-            subset = slice(start, start + step)
+
+        def add_range(start: int, stop: int) -> None:
+            subset: slice | I64 = slice(start, stop)
+            if self._oversized:
+                subset = start + np.isin(operations[subset], list(self._oversized), invert=True).nonzero()[0]
             self._add(source, rows[subset], operations[subset], None if errors is None else errors[subset])
+
+        if self._computed_bytes is None:
+            for start in range(0, len(rows), step):
+                add_range(start, start + step)
+            return
+        for _ in bounded_batches(add_range, 0, len(rows), min(step, paging.PAGE_ROWS)):
+            if len(self._oversized) == len(self.members):
+                break
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
         """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
@@ -232,6 +250,10 @@ class Collector:
     def _drop_oversized(self) -> None:
         if self._grouping is None and self._group.plan.shape.is_capped:
             self._drop(self._rows, self._rows.beyond_page(), LARGE_RESULT)
+        if self._computed_bytes is not None:
+            oversized = (self._computed_bytes > paging.PAGE_BYTES).nonzero()[0]
+            self._computed_bytes[oversized] = 0
+            self._drop(self._rows, oversized.tolist(), LARGE_RESULT)
 
     def _add(self, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         if errors is not None and errors.any():
@@ -265,6 +287,9 @@ class Collector:
         elif len(operations):
             self._rows.add(operations, values, block, None if block is None else rows)
             self.string_bytes += len(rows) * self._row_string_bytes(values, block)
+            if self._computed_bytes is not None:
+                sizes = string_sizes([value for value in values if value is not None], len(rows))
+                np.add.at(self._computed_bytes, operations, sizes)
         self._drop_oversized()
 
     def _row_string_bytes(self, values: Sequence[Value | None], block: Block | None) -> int:
@@ -295,6 +320,8 @@ class Collector:
         else:
             self._rows.merge(other._rows)
             self.string_bytes += other.string_bytes
+            if self._computed_bytes is not None and other._computed_bytes is not None:
+                self._computed_bytes += other._computed_bytes
         self._drop_oversized()
 
     def _drop(self, sink: Grouping | AllRows, oversized: list[int], text: str) -> None:
