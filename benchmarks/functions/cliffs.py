@@ -17,6 +17,8 @@ CLIFFS = {
     ),
     "`count(*)` without a filter": "SELECT count(*) FROM hits",
     "`min` and `max` without a filter": "SELECT min(seen), max(seen), min(width), max(total) FROM hits",
+    "`min` and `max` of 700,000 strings": "SELECT shop, min(url), max(url) FROM hits GROUP BY 1",
+    "The first ten of 700,000 strings": "SELECT id, url FROM hits ORDER BY url, id LIMIT 10",
     "`length` of 700,000 strings": "SELECT shop, avg(length(url)) FROM hits GROUP BY 1",
     "`regexp_replace` of 700,000 strings": (
         r"SELECT regexp_replace(url, '^https?://(?:www\.)?([^/]+)/.*$', '\1'), count(*) FROM hits GROUP BY 1"

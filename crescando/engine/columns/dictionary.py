@@ -42,6 +42,7 @@ from crescando.engine.kernels.string_offsets import (
     slices_of,
     write_offsets,
 )
+from crescando.engine.kernels.string_order import compare_with, extreme_codes
 from crescando.engine.kernels.strings import (
     HEAP_PADDING,
     find_codes,
@@ -53,7 +54,7 @@ from crescando.engine.kernels.strings import (
     sort_slices,
     take_slices,
 )
-from crescando.errors import InvariantError
+from crescando.errors import InvariantError, QueryMemoryError
 
 I64 = NDArray[np.int64]
 I32 = NDArray[np.int32]
@@ -81,6 +82,15 @@ _LOAD_SIXTHS = 5
 """The hash table's maximum load factor, in sixths."""
 
 _SLOTS_MIN = 8
+
+RANKED_MAX = 1 << 20
+"""A larger dictionary is not sorted merely because it is used often, which would stall one query."""
+
+_COMPARISONS_PER_SORTED = 16
+"""Sorting a string costs about as much as comparing, or moving within the order, this many."""
+
+_SORTED_BYTES, _MERGED_BYTES = 112, 16
+"""The peak memory of a sort for each new string, and for each string of the order that receives those."""
 
 _COPIED_SLOTS = 1 << 21
 """A larger hash table is copied for only one view; see `dictionary_view`."""
@@ -152,7 +162,7 @@ class Lineage:
         self.is_transient = False
         """Whether it holds an intermediate result, whose functions are not worth caching."""
         self.n_ranked = 0
-        """The cost, in strings, that `Dictionary.ranks_among` has spent to avoid sorting all of them."""
+        """The cost, in strings, that has been spent since their last sort to avoid another."""
 
 
 class Dictionary:
@@ -266,6 +276,10 @@ class Dictionary:
             return None
         data = self._heap[start:stop].tobytes()
         return data if self.binary else data.decode()
+
+    def bytes_at(self, code: int) -> U8:
+        """Return the bytes of one string, without copying them."""
+        return self._heap[self._start(code) : self._start(code + 1)]
 
     def take(self, codes: NDArray[Any]) -> StringArray:
         """Return a copy of the strings with the given codes."""
@@ -632,25 +646,62 @@ class Dictionary:
         kernels.selected(insert_codes)(table, code_bits(table), hashes, first)
         return first + hashes.size
 
-    def ranks_among(self, codes: NDArray[Any]) -> I32:
-        """Return ranks that order some codes among themselves, and mean nothing beside other ranks.
+    def cheap_ranks(self, n_rows: int) -> I32 | None:
+        """Return `ranks`, or None if the caller should compare the strings of some rows directly."""
+        return self._ranks_if_repaid(n_rows // _COMPARISONS_PER_SORTED)
 
-        It sorts only their strings, until such calls have cost a fair part of sorting the dictionary.
-        """
-        spent = self.lineage.n_ranked + len(codes) + _SORT_OVERHEAD
-        if 2 * spent > self.n_strings - len(self._sorted.order) or not len(codes):
-            ranks: I32 = self.ranks()[codes]
-            return ranks
-        self.lineage.n_ranked = spent
+    def _ranks_if_repaid(self, cost: int) -> I32 | None:
+        """Return `ranks` of a dictionary that is not large, once avoiding them has cost much of a sort."""
+        if len(self._ranks) == self.n_strings:
+            return self._ranks
+        if self.n_strings > RANKED_MAX:
+            return None
+        self.lineage.n_ranked += cost + _SORT_OVERHEAD
+        n_sorted = len(self._sorted.order)
+        if 2 * self.lineage.n_ranked <= self.n_strings - n_sorted + n_sorted // _COMPARISONS_PER_SORTED:
+            return None
+        self.lineage.n_ranked = 0
+        try:
+            return self.ranks()
+        except QueryMemoryError:  # The query does not need them.
+            return None
+
+    def ranks_among(self, codes: NDArray[Any]) -> I32:
+        """Return ranks that order some codes among themselves, and mean nothing beside other ranks."""
+        ranks = self.ranks() if 2 * len(codes) > self.n_strings else self._ranks_if_repaid(len(codes))
+        if ranks is not None:
+            found: I32 = ranks[codes]
+            return found
         used, index = np.unique(codes, return_inverse=True)
         ranks = np.empty(len(used), np.int32)
         ranks[self._order_of(used)] = np.arange(len(used))
         return ranks[index]
 
+    def compared_with(self, codes: NDArray[Any], string: U8) -> NDArray[np.int8]:
+        """Return -1, 0 or 1 for each code whose string is less than, equal to or greater than some bytes."""
+        compare = kernels.selected(compare_with)
+        if 2 * self.n_strings > len(codes):
+            return compare(self._heap, self._offsets, np.asarray(codes, np.int64), string)
+        return compare(self._heap, self._offsets, np.arange(self.n_strings), string).take(codes)
+
+    def extremes(self, codes: NDArray[Any], groups: I64, n_groups: int, *, greatest: bool) -> I64:
+        """Return the index of the first code with each group's extreme string. Empty groups are omitted."""
+        found = kernels.selected(extreme_codes)(
+            self._heap,
+            self._offsets,
+            np.asarray(codes, np.int64),
+            np.asarray(groups, np.int64),
+            n_groups,
+            greatest,
+        )
+        indexes: I64 = found[found >= 0]
+        return indexes
+
     def ranks(self) -> I32:
         """Return each code's rank in sort order. The caller must not modify the array."""
         order, ranks = self.order(), self._ranks
         if len(ranks) < len(order):
+            claim_whole(2 * order.nbytes)
             ranks = np.empty(len(order), np.int32)
             ranks[order] = np.arange(len(order), dtype=np.int32)
             self._ranks = ranks
@@ -672,6 +723,7 @@ class Dictionary:
         done = len(current.order)
         if done == n:
             return current
+        claim_whole(_SORTED_BYTES * (n - done) + _MERGED_BYTES * done)
         begins, lengths = self._slices(np.arange(done, n))
         inner = self._order_of(np.arange(done, n))
         prefixes = load_prefixes(self._heap, begins, lengths).take(inner)
@@ -769,6 +821,9 @@ def unify_order(
     if len(left) < len(right):
         swapped = unify_order(right, right_codes, left, left_codes)
         return swapped[1], swapped[0]
+    if len(right_codes) == 1 and left.cheap_ranks(len(left_codes)) is None:
+        sides = left.compared_with(left_codes, right.bytes_at(right_codes.item(0)))
+        return sides.astype(np.int64), np.zeros(1, np.int64)
     return 2 * left.ranks()[left_codes].astype(np.int64) + 1, right.order_keys_in(left)[right_codes]
 
 

@@ -40,6 +40,7 @@ from crescando.engine.expressions.distinct import (
 )
 from crescando.engine.expressions.float_sums import nearest_floats
 from crescando.engine.expressions.percentiles import percentiles
+from crescando.engine.expressions.string_order import extreme_strings, is_coded, shrunk
 from crescando.engine.expressions.unpacked import (
     BRIEF_ROWS_MAX,
     PLACES_MAX,
@@ -468,6 +469,12 @@ class Accumulator:
             rows = (keys == least[groups]).nonzero()[0]
             groups, value = groups[rows], value.take(rows)
         value = normalise_zero(value)  # The result must not depend on which zero came first.
+        if self._function != "count_distinct" and is_coded(value):
+            # Among more groups than rows, few would be dropped, and the work grows with the groups.
+            rows = self._rows_to_keep(groups, n_groups, value) if n_groups <= len(groups) else slice(None)
+            kept = Value(value.type, value.data[rows], dictionary=value.dictionary)
+            self._append(groups[rows] + first, _NO_LIMBS, _NO_DIGITS, shrunk(kept))
+            return
         rows = self._rows_to_keep(groups, n_groups, value)
         self._append(groups[rows] + first, _NO_LIMBS, _NO_DIGITS, value.take(rows))
 
@@ -475,6 +482,8 @@ class Accumulator:
         """Return the row of each group's extreme, or of each of its distinct values, ordered by group."""
         if self._function == "count_distinct":
             return factorise([groups, *equality_keys(value)])[0]
+        if is_coded(value):
+            return extreme_strings(groups, n_groups, value, greatest=self._function == "max")
         return extreme_rows(groups, n_groups, value.local_keys(), greatest=self._function == "max")
 
     def _maybe_reduce(self) -> None:

@@ -18,6 +18,8 @@ from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.facts import ProgramDeclinedError
+from crescando.engine.scan.programs.late_strings import PendingRows
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.statement.shape import Shape
 
@@ -29,20 +31,22 @@ class _Output:
     """The rows that a program has produced and no page has taken. It must not refer to the execution."""
 
     def __init__(self) -> None:
-        self.chunks: deque[tuple[int, list[Value]]] = deque()
+        self.chunks: deque[PendingRows] = deque()
+        self.n_taken = 0
+        """The rows of the first chunk that have been given."""
         self.n_produced = self.n_given = self.n_scanned = 0
         self.is_void = False
         """Whether the program has started again after some of its rows were given."""
         self._attempt = 0
 
-    def add(self, scan: ProgramScan, n_rows: int, values: list[Value]) -> None:
+    def add(self, scan: ProgramScan, rows: PendingRows) -> None:
         if scan.binding.n_attempts != self._attempt:
             self._attempt, self.is_void, self.n_produced = scan.binding.n_attempts, self.n_given > 0, 0
             self.chunks.clear()
-        self.n_produced += n_rows
+        self.n_produced += rows.n_rows
         self.n_scanned = scan.frame.item(ops.N_VISITED) * ops.ZONE_ROWS
-        if n_rows:
-            self.chunks.append((n_rows, values))
+        if rows.n_rows:
+            self.chunks.append(rows)
 
 
 class JoinPinnedRead:
@@ -60,7 +64,7 @@ class JoinPinnedRead:
     @property
     def n_bytes(self) -> int:
         """The memory of its lookups, and of the rows that wait."""
-        return self._held_bytes + sum(8 * n_rows * len(values) for n_rows, values in self._output.chunks)
+        return self._held_bytes + sum(8 * each.n_rows * len(each.collected) for each in self._output.chunks)
 
     @property
     def share_done(self) -> float:
@@ -88,7 +92,15 @@ class JoinPinnedRead:
         output, execution = self._output, self._execution
         if execution.failure is not None:
             return ReadFault((), execution.failure)
-        values = self._take(bytes_max) if output.chunks else [empty(x.term.type) for x in self._projections]
+        try:
+            with np.errstate(all="ignore"):
+                values = (
+                    self._take(bytes_max)
+                    if output.chunks
+                    else [empty(x.term.type) for x in self._projections]
+                )
+        except ProgramDeclinedError as error:
+            return ReadFault((), str(error))
         # Other queries must not wait for a slow client. The pool measures what is allocated by now.
         self._held_bytes += execution.binding.end_reservation()
         after = (1, 0) if execution.is_done and not output.chunks else (0, output.n_given)
@@ -96,11 +108,11 @@ class JoinPinnedRead:
 
     def _take(self, bytes_max: int) -> list[Value]:
         output = self._output
-        n_rows, values = output.chunks.popleft()
-        n_taken = min(n_rows, paging.PAGE_ROWS)
-        sizes = paging.row_sizes([each.slice(0, n_taken) for each in values], n_taken)
-        n_taken = max(int(np.cumsum(sizes).searchsorted(bytes_max, "right")), 1)
-        if n_taken < n_rows:
-            output.chunks.appendleft((n_rows - n_taken, [each.slice(n_taken, n_rows) for each in values]))
+        n_rows, values = next(output.chunks[0].batches(output.n_taken))
+        n_taken = max(int(np.cumsum(paging.row_sizes(values, n_rows)).searchsorted(bytes_max, "right")), 1)
+        output.n_taken += n_taken
+        if output.n_taken == output.chunks[0].n_rows:
+            output.chunks.popleft()
+            output.n_taken = 0
         output.n_given += n_taken
         return [each.slice(0, n_taken) for each in values]

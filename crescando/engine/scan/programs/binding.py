@@ -31,8 +31,8 @@ _NONE: frozenset[int] = frozenset()
 
 WHOLE_SCOPE: Scope = (FULL_RING,)
 
-RowSink = Callable[[Any, int, list[Value]], None]
-"""Receives a `ProgramScan`, and the number and the columns of its next rows."""
+RowSink = Callable[[Any, Any], None]
+"""Receives a `ProgramScan`, and its next rows as `late_strings.PendingRows`."""
 
 
 class Resources(NamedTuple):
@@ -70,7 +70,9 @@ class Request(NamedTuple):
     sink: RowSink | None = None
 
 
-class _Rows(NamedTuple):
+class Rows(NamedTuple):
+    """The source of an expression's columns."""
+
     columns: Mapping[int, Value]
     n_rows: int
 
@@ -181,7 +183,7 @@ class Binding:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
         from crescando.engine.expressions.string_work import chunks
 
-        frame = RowFrame(_Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
+        frame = RowFrame(Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
         is_costly = not self.is_join and _is_costly(term)
         if is_costly and chunks([term], frame) is not None:
             raise ProgramDeclinedError("its string functions are slow")

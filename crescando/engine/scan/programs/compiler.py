@@ -120,10 +120,16 @@ class Compiler:
         if output.is_grouped:
             last, run_last = self._end_with_groups(rows)
         else:
-            projected = OutputRows(rows.translator, output, root.first_rows, is_join=self._sample.is_join)
+            projected = OutputRows(
+                rows.translator,
+                output,
+                root.first_rows,
+                is_join=self._sample.is_join,
+                is_paged=self._sample.request.is_capped or self._sample.request.sink is not None,
+            )
             if projected.tightened is not None:
                 rows.tests.append(self._filters[root.number].test(projected.tightened, all_keys))
-            last = self._assemble(rows, None if output.limit is None else output.limit.index)
+            last = self._assemble(rows, projected.early_rows)
             run_last = partial(_row_pages, last, projected, tuple(each.name for each in output.projections))
         program = Program(
             preparations=self._preparations,
@@ -138,6 +144,7 @@ class Compiler:
             equal=self._comparands.equal,
             differing=self._differing if self._sample.members else None,
             is_for_numpy=kernels.compiled("programs") is None,
+            has_sink=self._sample.request.sink is not None,
             has_passes=self._sample.n_passes > 1,
         )
         program.pin(self._sample.parameters)

@@ -74,6 +74,10 @@ class Facts:
         Whether its executions mostly reuse kept results, so that they look up few rows.
     has_slow_calls : bool
         Whether the evaluator has called Python for many values of one tile.
+    has_many_candidates : bool
+        Whether a scan with a limit has collected many rows, so that a `sort_bounds.SortBound` pays.
+    has_better_later_rows : bool
+        Whether the best of those rows came last, so that a backward scan would find a bound sooner.
     peak_bytes : int
         The memory of the latest execution that has reserved any.
     sparse : set of int
@@ -97,6 +101,8 @@ class Facts:
     dense: set[Term] = field(default_factory=set)
     is_refreshed: bool = False
     has_slow_calls: bool = False
+    has_many_candidates: bool = False
+    has_better_later_rows: bool = False
     peak_bytes: int = 0
     sparse: set[int] = field(default_factory=set)
 

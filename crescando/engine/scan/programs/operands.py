@@ -13,6 +13,7 @@ from math import gcd
 from typing import Any
 
 from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.unpacked import unpacked
@@ -58,6 +59,9 @@ _GRAINED_MAX = 1 << 61
 _DOCUMENTS_MIN = 1 << 13
 """A memo of fewer strings is filled in a few milliseconds."""
 
+_MEMOIZED_STRINGS_MAX = 1 << 20
+"""A memo of more strings would exceed `memos.BYTES_MAX`, and so not serve a second execution."""
+
 _FIRST_TEST = -(1 << 20)
 
 _ALL_MEMBERS = Slots(1, lambda binding: (wrapped((1 << len(binding.members)) - 1),))
@@ -98,7 +102,7 @@ class OperandEmitter:
 
     def columns(self, terms: Iterable[Term]) -> dict[int, Operand]:
         """Return the columns of some expressions by their ids."""
-        return {each.column: self.column(each) for term in terms for each in _references(term)}
+        return {each.column: self.column(each) for term in terms for each in references(term)}
 
     def pinned(self, parameter: Parameter) -> Any:
         """Return the value of a parameter, which all executions of the program must then have."""
@@ -114,6 +118,21 @@ class OperandEmitter:
             found = self._computed(term) or self._float(term) or self._memo(term)
         return found or self._call(term, None)
 
+    def ready_string(self, term: Term) -> Operand | None:
+        """Return a string that is a column or the memo of few strings, and None for any other.
+
+        `operand` would keep every distinct result, which a scan that needs only the first ones can avoid.
+        """
+        if isinstance(term, ColumnRef):
+            return self.column(term)
+        has_many = any(len(each) > _MEMOIZED_STRINGS_MAX for each in self.stored_strings(term))
+        return None if has_many or n_nodes(term) > NODES_MAX else self._memo(term)
+
+    def stored_strings(self, term: Term) -> list[Dictionary]:
+        """Return the current dictionaries of the stored columns of an expression."""
+        columns = self.columns([term]).values()
+        return [each.strings(self._sample) for each in columns if each.origin and each.strings]
+
     def key(self, term: Term) -> Operand:
         """Like `operand`, also for a column."""
         found = self.operand(term)
@@ -123,7 +142,7 @@ class OperandEmitter:
         """Like `key`, but the numbers may stand for the values. A period of time is sparse otherwise."""
         kind = term.type
         is_period = isinstance(term, Apply) and any(
-            x.type.is_timestamp or x.type is DataType.DATE for x in _references(term)
+            x.type.is_timestamp or x.type is DataType.DATE for x in references(term)
         )
         is_plain = not (kind.is_textual or kind.is_float or kind is DataType.BOOL)
         if is_period and is_plain and n_nodes(term) <= NODES_MAX and (found := self._memo(term, is_key=True)):
@@ -296,7 +315,7 @@ class OperandEmitter:
         if (term, scale) not in self._called:
             columns: dict[int, Operand] = {}
             rest = self._without_tests(term, columns) if n_nodes(term) <= NODES_MAX else term
-            columns |= {x.column: self.column(x) for x in _references(rest) if x.column not in columns}
+            columns |= {x.column: self.column(x) for x in references(rest) if x.column not in columns}
             call = EvaluatorCall(term, rest, columns, scale, self.facts, is_tentative=is_tentative)
             self._called[term, scale] = call.emit(self.assembler, self._joined_places(term))
         return self._called[term, scale]
@@ -663,7 +682,8 @@ def _widen(facts: Facts, term: Term, low: int, high: int, scan: ProgramScan) -> 
     raise OutdatedError
 
 
-def _references(term: Term) -> list[ColumnRef]:
+def references(term: Term) -> list[ColumnRef]:
+    """Return the distinct columns of an expression."""
     found, pending = dict[ColumnRef, None](), [term]
     while pending:
         if isinstance(node := pending.pop(), ColumnRef):

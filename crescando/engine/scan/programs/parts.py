@@ -73,6 +73,12 @@ class Operand(NamedTuple):
         """Whether it needs `valid`."""
         return self.valid != TRUE
 
+    def view(self, binding: Binding, numbers: I64, valid: Mask | None) -> Value:
+        """Like `value`, but strings may share `numbers`, so it must be used before those change."""
+        if self.strings is not None and valid is None:
+            return Value(self.type, numbers, None, None, self.strings(binding))
+        return self.value(binding, numbers, valid)
+
     def value(self, binding: Binding, numbers: I64, valid: Mask | None) -> Value:
         """Return a copy of some of its numbers as a value."""
         kind, form = self.type, self.form

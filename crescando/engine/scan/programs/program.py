@@ -64,6 +64,7 @@ class Program:
     """The parameters in which the members of its team may differ; None if it is for one read."""
     is_for_numpy: bool
     """Whether its tiles have the size that suits the NumPy kernel."""
+    has_sink: bool
     has_passes: bool
     """Whether its last scan keeps only the rows of one pass; see `groups`."""
     _pick: Callable[[tuple[Any, ...]], Any] | None = None
@@ -83,7 +84,7 @@ class Program:
             else not (binding.members and binding.differing <= self.differing)
         ):
             return False
-        if self.has_passes != (binding.n_passes > 1):
+        if self.has_passes != (binding.n_passes > 1) or self.has_sink != (binding.request.sink is not None):
             return False
         for table, columns in self.not_null.items():
             if columns & binding.states[table].nullable:

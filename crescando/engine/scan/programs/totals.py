@@ -1,7 +1,8 @@
 """End a scan with GROUP BY, and turn its groups into keys and partial states.
 
 A group is a row of words, which sums, counts and extremes update in place. Any other aggregate has its
-arguments listed, and an `Accumulator` receives them at the end.
+arguments listed, and an `Accumulator` receives them at the end. The lists of ``min`` and ``max`` of strings
+are reduced whenever they are full.
 
 Benchmark for the threshold: ``bench-functions``.
 """
@@ -22,6 +23,7 @@ from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
 from crescando.engine.expressions.aggregate import Accumulator, accumulator_of, wide_result
 from crescando.engine.expressions.distinct import stable_order
+from crescando.engine.expressions.string_order import extreme_strings
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.expressions.wide_sums import POINT
@@ -39,6 +41,7 @@ from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, ProgramScan
 from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
+from crescando.engine.validate import columns_of
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 
@@ -53,6 +56,9 @@ _FINISHING_FACTOR = 4
 
 FILTERED_CHUNK_GROUPS = 1 << 17
 """A filter is applied to so many groups at a time, whose values stay in the cache."""
+
+LISTED_STRINGS_MIN = 1 << 14
+"""So many strings are reduced at a time, which amortizes the call and still fits the cache."""
 
 _BITMAP_VALUES_MAX, _BITMAP_CODES_MAX = 1 << 24, 1 << 28
 """Distinct values within such a span can be counted in a bitmap. The codes of a dictionary are dense."""
@@ -254,6 +260,7 @@ class _AggregateEmitter:
         for are_distinct, own in (
             (True, [each for each in unique if each.function in DISTINCT_SUMS and type(each.term) is Apply]),
             (False, [each for each in unique if each.function in SUMS and each.term in irregular]),
+            (False, [each for each in unique if _is_extreme_of_call(translator, each)]),
         ):
             if own:
                 sums = EvaluatedSums(translator, own, are_distinct=are_distinct)
@@ -287,7 +294,10 @@ class _AggregateEmitter:
         operand = translator.operand(term)
         if function in ("min", "max") and operand.form in (Form.UNITS, Form.FLOAT):
             return self._extreme(aggregate, operand)
-        return partial(_accumulated, aggregate, operand, self._list(operand.numbers, operand.valid))
+        region = self._list(operand.numbers, operand.valid)
+        if function in ("min", "max") and operand.form is Form.CODE:
+            self._output.when_full[region] = partial(_keep_extremes, operand, region, function == "max")
+        return partial(_accumulated, aggregate, operand, region)
 
     def _word(
         self, operation: int, numbers: Linear, initial: Sequence[int], handler: Handler | None = None
@@ -433,6 +443,27 @@ def _sum_of_words(aggregate: Aggregate, term: Term, sums: I64, scale: int, count
     if kind.is_wide_decimal:
         return wide_result(aggregate.function, Unpacked(kind, [sums], scale), counts)
     return Value(kind, sums, None if counts.all() else counts > 0) if aggregate.function == "sum" else None
+
+
+def _is_extreme_of_call(translator: OperandEmitter, aggregate: Aggregate) -> bool:
+    term = aggregate.term
+    if aggregate.function not in ("min", "max") or term is None or not columns_of(term):
+        return False
+    return term.type.is_textual and not term.type.is_wide_decimal and translator.ready_string(term) is None
+
+
+def _keep_extremes(operand: Operand, region: int, is_greatest: bool, scan: ProgramScan) -> bool:
+    """Reduce the strings in a list to the extreme of each group; return False if it should grow instead."""
+    pairs, n_groups = scan.region(region).reshape(-1, 2), scan.frame.item(ops.N_GROUPS)
+    if len(pairs) < max(LISTED_STRINGS_MIN, 4 * n_groups):
+        return False
+    strings = operand.view(scan.binding, pairs[:, 1], None)
+    kept = pairs[extreme_strings(pairs[:, 0], n_groups, strings, greatest=is_greatest)].reshape(-1)
+    words = scan.region(region, with_room=True)
+    words[: len(kept)] = kept
+    scan.set_region(region, words, len(kept))
+    scan.count_evaluated(len(pairs) // 2)
+    return True
 
 
 def _accumulated(aggregate: Aggregate, operand: Operand, region: int, groups: Groups) -> Total:

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.string_order import is_coded, string_keys
 from crescando.engine.expressions.unpacked import Unpacked
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.comparing import INSIDE, select
@@ -39,9 +40,16 @@ _NARROW_BITS = 30
 _WORD_BITS = 64
 
 
+def _keys(value: Value) -> tuple[I64, bool]:
+    """Return keys that never misorder the rows that are not NULL, and whether only equal values tie."""
+    if isinstance(value, Unpacked):
+        return value.rough_keys(), False
+    return string_keys(value) if is_coded(value) else (value.keys().astype(np.int64, copy=False), True)
+
+
 def first_key(value: Value, is_descending: bool) -> I64:
     """Return a key per row for one sort column, which may tie but never misorders."""
-    keys = value.rough_keys() if isinstance(value, Unpacked) else value.keys().astype(np.int64, copy=False)
+    keys, _ = _keys(value)
     if value.valid is not None:
         keys = np.where(value.valid, keys, KEY_MIN)
     return ~keys if is_descending else keys
@@ -54,9 +62,7 @@ def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
     """
     combined, span = None, 1
     for value, is_descending in islice(columns, COLUMNS_MAX):
-        keys = (
-            value.rough_keys() if isinstance(value, Unpacked) else value.keys().astype(np.int64, copy=False)
-        )
+        keys, is_exact = _keys(value)
         low, high = int(keys.min()), int(keys.max())
         shift = ((high - low + 2) * span // _SPAN_MAX).bit_length()
         width = (high >> shift) - (low >> shift) + 2
@@ -72,7 +78,7 @@ def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
             combined *= width
             combined += np.subtract(width - 1, digits, out=digits) if is_descending else digits
         span *= width
-        if shift or isinstance(value, Unpacked) or span > _SPAN_MAX >> 4:
+        if shift or not is_exact or span > _SPAN_MAX >> 4:
             break
     assert combined is not None
     return combined

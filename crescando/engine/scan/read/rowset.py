@@ -26,6 +26,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.string_order import is_coded, leading_strings, shrunk
 from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
 from crescando.engine.kernels import reducing
 from crescando.engine.kernels.grouping import group_ranks, scatter
@@ -40,6 +41,9 @@ _PENDING_MIN = 1 << 14
 
 _HEAP_ROWS_MAX = 256
 """For a larger limit, NumPy's partition is faster than the compiled kernel's heap."""
+
+_SORTED_ROWS_MAX = 256
+"""Of more rows, only those whose strings can be within the limit are sorted."""
 
 _KERNEL_ROWS = 128
 """NumPy indexing copies fewer rows than this faster than a kernel call."""
@@ -282,7 +286,11 @@ class TopRows(AllRows):
         rows: I64 | None = None,
     ) -> None:
         """Add rows; see `AllRows.add`."""
-        super().add(operations, values, block, rows)
+        kept = [
+            value if value is None or isinstance(term, ColumnRef) else shrunk(value)
+            for term, value in zip(self._terms, values, strict=True)
+        ]
+        super().add(operations, kept, block, rows)
         self._trim_if_many()
 
     def merge(self, other: AllRows) -> None:
@@ -339,7 +347,11 @@ class TopRows(AllRows):
         runs = operations
         for output, is_descending in self._is_descending.items():
             value = self._pending(output)
-            if kept is every:
+            if is_coded(value) and len(kept) > _SORTED_ROWS_MAX:
+                limits = self._limits if kept is every else self._limits_of_runs(operations[kept], runs)
+                chosen = leading_strings(runs, limits, value.take(kept), is_descending=is_descending)
+                kept, runs = kept[chosen], runs[chosen]
+            elif kept is every:
                 kept = self.within_limits(operations, first_key(value, is_descending))
                 runs = operations[kept]
             keys = np.array([*reversed(sort_keys(value.take(kept), is_descending=is_descending)), runs])
@@ -352,6 +364,12 @@ class TopRows(AllRows):
         ordered = operations[kept]
         first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
         return first
+
+    def _limits_of_runs(self, operations: I64, runs: I64) -> I64:
+        """Return how many rows of each run of ties are within the limit, given the rows in their order."""
+        firsts = runs.searchsorted(np.arange(runs[-1] + 1))
+        limits: I64 = np.maximum(self._limits[operations[firsts]] - _ranks(operations)[firsts], 0)
+        return limits
 
     def _sort_keys(self) -> Iterator[radix.SortKey]:
         for output, is_descending in self._is_descending.items():

@@ -26,12 +26,12 @@ from crescando.engine.expressions.aggregate import (
     wide_result,
 )
 from crescando.engine.expressions.arithmetic import magnitude
+from crescando.engine.expressions.string_order import is_coded
 from crescando.engine.expressions.unpacked import Unpacked, unpacked
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.expressions.wide_sums import POINT, digits_of
 from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.engine.kernels.query_sets import NO_MINIMUM
-from crescando.engine.kernels.strings import load_prefixes
 from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.functions import SUMS, aggregate_type
 from crescando.engine.statement.shape import Aggregate, Apply
@@ -110,9 +110,11 @@ class SlotTotals:
                 if not is_holistic(self._aggregates[index].function):  # It has counted these rows itself.
                     self._field((index, NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
                 continue
-            owners, kept = _candidates(self._aggregates[index].function, slots, self._n_slots, value)
-            _, firsts = self._distinct.setdefault(index, Numbering()).number(owners, self._n_slots, kept)
-            self._accumulators[index].add_distinct(owners[firsts], kept.take(firsts))
+            if has_many_strings(self._aggregates[index], value):
+                self._accumulators[index].add(slots, self._n_slots, value)
+                continue
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
+            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
 
     def _finished(self) -> list[Accumulator]:
         """Move the fields into the accumulators, and return those."""
@@ -185,19 +187,14 @@ def needs_values(function: str) -> bool:
     return function == "count_distinct" or is_holistic(function)
 
 
-def _candidates(function: str, slots: I64, n_slots: int, value: Value) -> tuple[I64, Value]:
-    """Omit the rows whose first bytes show that they are not their slot's least or greatest string."""
-    if function not in ("min", "max") or value.type is not DataType.STRING or value.error is not None:
-        return slots, value
-    if len(value.get_dictionary()) < MANY_STRINGS or 2 * n_slots > len(slots):
-        return slots, value
-    if value.valid is not None:
-        slots, value = slots[value.valid], value.take(value.valid.nonzero()[0])
-    prefixes = load_prefixes(*value.get_dictionary().slices(value.data))
-    keys, best = prefixes if function == "max" else ~prefixes, np.zeros(n_slots, np.uint64)
-    np.maximum.at(best, slots, keys)
-    rows = (keys == best[slots]).nonzero()[0]
-    return slots[rows], value.take(rows)
+def has_many_strings(aggregate: Aggregate, value: Value) -> bool:
+    """Return whether the argument of ``min`` or ``max`` has too many strings to list the distinct ones."""
+    if aggregate.function not in ("min", "max") or not is_coded(value):
+        return False
+    n_strings = len(value.get_dictionary())
+    return n_strings >= MANY_STRINGS or (
+        isinstance(aggregate.term, Apply) and 2 * n_strings > len(value.data)
+    )
 
 
 def _takes_distinct(aggregate: Aggregate) -> bool:

@@ -14,7 +14,15 @@ from crescando.engine.expressions.values import Value, concatenate, normalise_ze
 from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
-from crescando.engine.scan.read.slots import LEAST, ROW_COUNT, Field, Numbers, SlotTotals, magnitude_of
+from crescando.engine.scan.read.slots import (
+    LEAST,
+    ROW_COUNT,
+    Field,
+    Numbers,
+    SlotTotals,
+    has_many_strings,
+    magnitude_of,
+)
 from crescando.engine.statement.functions import SUMS
 from crescando.engine.statement.shape import Aggregate
 
@@ -61,8 +69,9 @@ class Totals(SlotTotals):
     ) -> bool:
         """Add the matches in a block, given the values of all its rows; return False if pairs are cheaper."""
         fields, others = self._split(values, splits_floats=True)
-        if any(not self._takes_distinct[index] for index in others):
-            return False
+        for index, value in others.items():
+            if not self._takes_distinct[index] or has_many_strings(self._aggregates[index], value):
+                return False
         if not keys and not others:
             slots = self._slots(found.operations, keys, values)
             self._merge(ROW_COUNT, slots, found.counts)

@@ -144,7 +144,7 @@ def test_a_limit_on_strings_drops_rows_during_the_scan(store, monkeypatch, order
     with spy(rows.OutputRows, "_first_rows") as ranked:
         assert in_storage(store, sql).rows() == in_duckdb(store, sql).rows()
 
-    assert ranked.call_count > 2
+    assert ranked.call_count > 1
     assert max(call.args[2].shape[1] for call in ranked.call_args_list) < 20_000
 
 
