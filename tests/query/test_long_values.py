@@ -61,10 +61,8 @@ def small_store(request):
 )
 def test_batches_give_the_result_of_all_rows_at_once(store, monkeypatch, expression):
     whole = store.sql(f"SELECT id, {expression} FROM t ORDER BY id").rows()
-    sizes, restricted = [], batches._restricted
-    monkeypatch.setattr(
-        batches, "_restricted", lambda frame, rows: sizes.append(len(rows)) or restricted(frame, rows)
-    )
+    sizes, fewer = [], batches._fewer
+    monkeypatch.setattr(batches, "_fewer", lambda *arguments: sizes.append(fewer(*arguments)) or sizes[-1])
     for module in guard, batches, vectors:
         monkeypatch.setattr(module, "BATCH_BYTES", 1_000)
     POOL._trim(is_thorough=True)
