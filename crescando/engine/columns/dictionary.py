@@ -646,6 +646,11 @@ class Dictionary:
         kernels.selected(insert_codes)(table, code_bits(table), hashes, first)
         return first + hashes.size
 
+    @property
+    def is_costly_to_rank(self) -> bool:
+        """Whether `ranks` would sort more strings than is worthwhile for a few queries."""
+        return self.n_strings - len(self._sorted.order) > RANKED_MAX
+
     def cheap_ranks(self, n_rows: int) -> I32 | None:
         """Return `ranks`, or None if the caller should compare the strings of some rows directly."""
         return self._ranks_if_repaid(n_rows // _COMPARISONS_PER_SORTED)

@@ -25,7 +25,8 @@ _ANCHOR_BYTES = 4
 
 LENGTH_MAX = 255
 
-_SLOTS = np.arange(GROUP)
+_IS_EARLIER = np.tri(GROUP, k=-1, dtype=np.uint8)
+"""Row n marks the slots of a group before the n-th."""
 
 
 @kernel
@@ -34,11 +35,12 @@ def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
     if offsets.dtype != np.uint8:
         starts = offsets[codes].astype(np.int64)
         return starts, offsets[codes + 1].astype(np.int64) - starts
-    groups, slots = offsets.reshape(-1, GROUP_BYTES)[codes >> 4], codes & 15
+    groups, slots = offsets.reshape(-1, GROUP_BYTES).take(codes >> 4, axis=0), codes & 15
     anchors = np.ascontiguousarray(groups[:, :_ANCHOR_BYTES]).view("<u4").reshape(-1)
-    lengths = groups[:, _ANCHOR_BYTES:].astype(np.int64)
-    before = np.where(slots[:, None] > _SLOTS, lengths, 0).sum(axis=1)
-    return anchors + before, lengths[np.arange(len(codes)), slots]
+    lengths = groups[:, _ANCHOR_BYTES:]
+    # The matrices stay bytes, since one of int64 would take 128 bytes for each code.
+    before = np.einsum("ij,ij->i", lengths, _IS_EARLIER.take(slots, axis=0), dtype=np.uint16)
+    return anchors.astype(np.int64) + before, lengths[np.arange(len(codes)), slots].astype(np.int64)
 
 
 def end_of(offsets: NDArray[Any], n_strings: int) -> int:

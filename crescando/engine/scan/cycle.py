@@ -102,7 +102,10 @@ class Cycle:
         self._slots = KeySlots(table, tuple(self._inserts.values())) if self._inserts else None
         self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
         """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
-        self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
+        # The index of a range of strings sorts their dictionary, which claims its memory.
+        self._matcher = call_with(
+            GUARD, self._guard(None), BatchMatcher, table, groups, n_operations, evaluator, sample
+        )
         self._coverage = coverage_of(groups, n_operations, ranges, table)
         located = self._matcher.located
         if self._slots is not None and self._slots.located is not None:
@@ -201,7 +204,7 @@ class Cycle:
 
     def _make_tasks(self, n_tasks: int) -> list[ScanTask]:
         if n_tasks > 1:
-            self._matcher.build_indexes()
+            call_with(GUARD, self._guard(None), self._matcher.build_indexes)
         return [
             self._first_task,
             *(ScanTask(self._context, self._matches.empty_copy()) for _ in range(1, n_tasks)),

@@ -12,9 +12,13 @@ import crescando
 from crescando.engine.budget import Budget
 from crescando.engine.columns import dictionary
 from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.scan.cycle_guard import CycleGuard
+from crescando.engine.scan.match import matcher
 from crescando.engine.scan.programs import operands, rows, totals
 from crescando.engine.scan.programs.sort_bounds import SortBound
 from crescando.engine.scan.read import slots
+from crescando.engine.statement.row_errors import NO_MEMORY
+from crescando.errors import QueryMemoryError
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import dividing, in_cycles, spy
 
@@ -38,6 +42,7 @@ FIRST_ROWS = [
     "SELECT id FROM t ORDER BY kind NULLS LAST, url DESC NULLS LAST, id LIMIT 20",
     "SELECT id FROM t ORDER BY id % 2 DESC, x NULLS LAST, url NULLS LAST, id LIMIT 20",
     "SELECT id FROM t ORDER BY rising DESC LIMIT 3",
+    "SELECT id FROM t WHERE s > 'abcdefgh5' AND url LIKE 'https:%' ORDER BY s, id LIMIT 10",
     "SELECT id FROM t ORDER BY upper(url) DESC NULLS LAST, id LIMIT 10",
     "SELECT id FROM t ORDER BY upper(kind) NULLS LAST, url || s NULLS LAST, id LIMIT 10",
     "SELECT t.id FROM t JOIN d ON d.id = t.n ORDER BY t.url NULLS LAST, d.name, t.id LIMIT 10",
@@ -102,7 +107,7 @@ def check(stores, queries):
 def test_programs(stores, is_divided):
     with dividing() if is_divided else nullcontext(), spy(SortBound, "tighten") as tighten:
         check(stores, EXTREMES)
-        check(stores, ["SELECT id FROM t WHERE s > 'abcdefgh5' ORDER BY s, id LIMIT 10", *FIRST_ROWS])
+        check(stores, FIRST_ROWS)
     assert len({call.args[0] for call in tighten.call_args_list}) > len(FIRST_ROWS) / 2
 
 
@@ -138,6 +143,17 @@ def test_a_bound_that_is_too_tight_is_found(stores):
     is_greater = patch.object(Dictionary, "compared_with", lambda _, codes, __: codes * 0 + 1)
     with is_greater, pytest.raises(AssertionError):
         check(stores, FIRST_ROWS[:3])
+
+
+def test_a_cycle_claims_the_sort_for_its_index(stores, monkeypatch):
+    def refuse(_, n_bytes):
+        if n_bytes > 100 * N_ROWS:
+            raise QueryMemoryError(f"{NO_MEMORY}: refused")
+
+    monkeypatch.setattr(matcher, "_UNRANKED_READS_MAX", 0)
+    monkeypatch.setattr(CycleGuard, "claim", refuse)
+    with in_cycles(), pytest.raises(QueryMemoryError, match="refused"):
+        stores[0].sql("SELECT id FROM t WHERE rising > 'order-0069990' AND n > 0").rows()
 
 
 def test_a_sort_claims_its_memory():

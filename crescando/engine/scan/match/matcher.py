@@ -52,6 +52,9 @@ _CROSS_ROWS_MAX = 512
 _RUN_PAIRS_MIN = 1_024
 """Runs of this many pairs of one operation are evaluated separately, which avoids gathering constants."""
 
+_UNRANKED_READS_MAX = 16
+"""The comparisons of so many reads with every string cost about as much as sorting those."""
+
 _SAMPLE_OPERATIONS = 64
 """About this many operations are sampled to estimate a path."""
 
@@ -298,12 +301,22 @@ class Matcher:
 
     def _paths(self) -> list[Path]:
         plan = self._plan
-        paths: list[Path] = [each for each in plan.column_paths if not _lacks_prefixes(each, self._constants)]
+        paths: list[Path] = [
+            each
+            for each in plan.column_paths
+            if not (_lacks_prefixes(each, self._constants) or self._needs_costly_ranks(each))
+        ]
         paths += plan.composites
         paths.extend(
             path for path in plan.computed if is_shared(path.term, self._constants, self._operations)
         )
         return paths
+
+    def _needs_costly_ranks(self, path: ColumnPath) -> bool:
+        """Return whether a few reads should compare their strings instead of sorting a large dictionary."""
+        dictionary = None if path.is_point else self._table.dictionaries.get(path.column)
+        are_few = self._plan.is_read and len(self._operations) <= _UNRANKED_READS_MAX
+        return are_few and dictionary is not None and dictionary.is_costly_to_rank
 
     def _choose(self) -> Path | None:
         """Return the access path that is cheapest on the sample, within `_MARGIN`."""
