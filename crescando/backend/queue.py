@@ -23,6 +23,7 @@ from asyncio import AbstractEventLoop, TimerHandle
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from threading import Lock
 
 from crescando._signals import refuse_reentry
@@ -177,22 +178,21 @@ class SubmissionQueue:
 
         Raises `ClosedError` if the store's loop has stopped.
         """
-        n_ahead = self._n_added
+        self._loop.call_threadsafe(partial(self._drain_then_call, self._n_added, callback))
 
-        def drain_then_call() -> None:
-            try:
-                if self._n_taken < n_ahead:
-                    with self._loop.lock:
-                        batches = self._pop_batches()
-                    self._consume(batches)
-            finally:
-                # In the same iteration if possible: a brief read would complete before its cancellation.
-                if self._n_taken >= n_ahead:
-                    callback()
-                else:
-                    self._call_soon(drain_then_call)
-
-        self._loop.call_threadsafe(drain_then_call)
+    def _drain_then_call(self, n_ahead: int, callback: Callable[[], object]) -> None:
+        # As a closure that refers to itself, it would retain each reply until a garbage collection.
+        try:
+            if self._n_taken < n_ahead:
+                with self._loop.lock:
+                    batches = self._pop_batches()
+                self._consume(batches)
+        finally:
+            # In the same iteration if possible: a brief read would complete before its cancellation.
+            if self._n_taken >= n_ahead:
+                callback()
+            else:
+                self._call_soon(partial(self._drain_then_call, n_ahead, callback))
 
     def _drain(self) -> None:
         """Consume one iteration's share of the queue, and schedule the rest."""
