@@ -124,10 +124,22 @@ def test_on_error_skips_only_rows_with_invalid_values(db, options, data, outcome
     assert rows(db) == [(1, "a")] * (outcome == 1)
 
 
-def test_on_error_does_not_skip_a_value_that_only_the_store_lacks(db):
-    db.execute("CREATE TABLE t (a numeric(5, 2))")
+@pytest.mark.parametrize(
+    ("kind", "value", "sqlstate"),
+    [
+        ("numeric(5, 2)", "NaN", "0A000"),
+        ("timestamptz", "-Infinity", "22008"),
+        ("timestamptz", "0001-01-01 00:00+05", "22008"),
+        ("date", "10000-01-01", "22008"),
+        ("date[]", '{"0044-03-15 BC"}', "22008"),
+        ("interval", "infinity", "22007"),
+        ("integer", "1_000", "22P02"),
+    ],
+)
+def test_on_error_does_not_skip_a_value_that_only_the_store_lacks(db, kind, value, sqlstate):
+    db.execute(f"CREATE TABLE t (a {kind})")
 
-    assert load(db, "(ON_ERROR ignore)", "NaN\n") == ("0A000", [])
+    assert load(db, "(ON_ERROR ignore)", f"{value}\n") == (sqlstate, [])
 
 
 @pytest.mark.parametrize("n", [2, MANY])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -12,6 +13,11 @@ from crescando_postgres.errors import PgError
 
 _BAD_ENCODING, _BAD_FORMAT, _NULL_VIOLATION = "22021", "22P04", "23502"
 _REASON = "due to data type incompatibility"
+
+_DISTANT_TIME = re.compile(rb"infinity|\bBC\b|(?<![\d:.])(\d{5,7}-\d+-|0001-01-01|9999-12-31)", re.IGNORECASE)
+_NEWER_NUMBER = re.compile(rb"^\s*[-+]?(0[xob][\da-f_]+|[\d.]+(_[\d.]+)+)\s*$", re.IGNORECASE)
+_VALID_IN_POSTGRES = {"22007": _DISTANT_TIME, "22008": _DISTANT_TIME, "22P02": _NEWER_NUMBER}
+"""By SQLSTATE, the values that PostgreSQL may load although they fail here. Skipping them would lose rows."""
 
 
 class Failure(NamedTuple):
@@ -33,6 +39,9 @@ class Failure(NamedTuple):
     def is_invalid_value(self) -> bool:
         """Whether the column's type rejects the value, as opposed to one that the store does not support."""
         sqlstate = self.error.sqlstate
+        unsupported = _VALID_IN_POSTGRES.get(sqlstate)
+        if unsupported and isinstance(self.field, bytes) and unsupported.search(self.field):
+            return False
         return sqlstate.startswith("22") and sqlstate not in (_BAD_ENCODING, _BAD_FORMAT)
 
     @property
