@@ -22,6 +22,9 @@ FUNCTIONS_SINCE = Version(3, 5)
 SOURCE_SINCE = Version(4, 1)
 """For the data source with its pushdown, and for Arrow UDFs."""
 
+UNWRAPPED_TIMES_SINCE = Version(4, 0)
+"""The optimizer compares a timestamp with a constant of the other timestamp type in its own type."""
+
 DOUBLED_QUOTES_SINCE = Version(4, 1)
 """Earlier versions read ``'it''s'`` as two strings, and concatenate them."""
 

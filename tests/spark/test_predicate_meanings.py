@@ -11,6 +11,7 @@ from crescando.engine.functions import NAMES
 from crescando.errors import ReadFailedError, StatementError
 from crescando.spark import extract
 from crescando.spark.predicates import doubts, resolution
+from crescando.spark.predicates.conjuncts import conjuncts
 from crescando.spark.predicates.resolution import resolve_predicate
 from crescando.spark.predicates.sessions import RejectedError, RemoteSession, rejections, session_of
 from crescando.spark.predicates.zones import definitions, is_utc
@@ -83,6 +84,37 @@ def test_generated_predicates_select_the_rows_of_spark_or_are_refused(spark, sto
     assert wrong == []
     assert min(outcomes["as written"], outcomes["translated"]) > 0
     assert outcomes["refused"] + outcomes["failed"] < 0.2 * outcomes.total()
+
+
+def test_mixed_predicates_and_skipped_times_select_the_rows_of_spark(spark, store, at):
+    zone = "America/New_York"
+    comparison = Comparison(spark, store, at, Generator("mixed", zone))
+    comparison.table.insert([{"id": -1, "wall": dt.datetime(2013, 3, 10, 2, 30), "s": "a-b"}]).result()
+    read = extract(spark, comparison.table.name, n_parts=1, **at)._jdf
+    comparison.frame = read.localCheckpoint()
+    with settings(spark, {"spark.sql.session.timeZone": zone}):
+        for written in [
+            "wall >= TIMESTAMP'2013-03-10 03:00:00' AND id < 0",
+            "TIMESTAMP'2013-03-10 03:00:00' > wall AND id < 0",
+            "split_part(s, '-', 1) = 'a' AND wall BETWEEN '2013-03-10' AND '2013-03-11' AND id / 2 < 0",
+            "md5(s) > '8' AND (ts >= '2013-03-01' OR i IS NULL)",
+        ]:
+            found = comparison.in_store(written, session_of(spark), zone)
+            assert found == ("translated", comparison.in_spark(written)), written
+
+
+@pytest.mark.parametrize(
+    ("written", "n_parts"),
+    [
+        ("a AND b = 'x AND \\' AND y' and `c AND d` BETWEEN 1 AND 2", 3),
+        ("CASE WHEN a AND b THEN c END AND NOT (d OR e)", 2),
+        ("a AND b OR c", 1),
+        ("a -- AND b", 1),
+        ("end > 1 AND b", 1),
+    ],
+)
+def test_a_predicate_is_divided_only_at_its_outermost_conjunction(written, n_parts):
+    assert len(conjuncts(written)) == n_parts
 
 
 @full_only

@@ -7,8 +7,18 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from crescando.schema import DataType
+from crescando.spark import versions
 from crescando.spark.predicates.sessions import jvm, rejections
 from crescando.spark.pushdown.translation import shared_type
+
+_COMPARISONS = (
+    "EqualTo",
+    "EqualNullSafe",
+    "LessThan",
+    "LessThanOrEqual",
+    "GreaterThan",
+    "GreaterThanOrEqual",
+)
 
 
 class Node(NamedTuple):
@@ -82,7 +92,28 @@ def _copied(java: Any, common: dict[str, Node]) -> Node:
             raise UnsupportedError(f"{java.child().sql()}, which is not a valid {spark_type}")
         return Node("Literal", (), spark_type, _python_value(value, shared_type(spark_type)), java)
     operands = _chain(java, op) if op in ("And", "Or") else _items(java.children())
-    return Node(op, tuple(_copied(each, common) for each in operands), spark_type, None, java)
+    args = tuple(_copied(each, common) for each in operands)
+    if op in _COMPARISONS and versions.installed() >= versions.UNWRAPPED_TIMES_SINCE:
+        args = _unwrapped(*args) if args[1].op == "Literal" else _unwrapped(*args[::-1])[::-1]
+    return Node(op, args, spark_type, None, java)
+
+
+def _unwrapped(cast: Node, constant: Node) -> tuple[Node, Node]:
+    """Move a cast between the two timestamp types to a compared constant, if Spark's optimizer does.
+
+    That changes the result for a local time that the zone skips or repeats.
+    """
+    if cast.op != "Cast" or constant.op != "Literal" or constant.value is None:
+        return cast, constant
+    (operand,) = cast.args
+    if {cast.type, operand.type} != {DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ}:
+        return cast, constant
+    make = jvm().org.apache.spark.sql.catalyst.expressions.Cast
+    zone, mode = cast.java.timeZoneId(), cast.java.evalMode()
+    moved = make(constant.java, operand.java.dataType(), zone, mode)
+    if make(moved, cast.java.dataType(), zone, mode).eval(None) != constant.value:
+        return cast, constant
+    return operand, Node("Literal", (), operand.spark_type, moved.eval(None), moved)
 
 
 def _chain(java: Any, op: str) -> list[Any]:

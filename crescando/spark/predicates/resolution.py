@@ -14,12 +14,13 @@ For example, on a table with a ``timestamp`` column ``ts``, in a session in Euro
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
+from functools import partial, reduce
 from typing import Any
 
 from crescando.errors import PredicateError, StatementError, TypeMismatchError
 from crescando.schema import TableSchema
 from crescando.spark.predicates.catalyst import UnsupportedError, condition_of
+from crescando.spark.predicates.conjuncts import conjuncts
 from crescando.spark.predicates.doubts import Doubts, doubts_about
 from crescando.spark.predicates.predicate import NEEDS_JVM, Predicate, refusal, zone_refusal
 from crescando.spark.predicates.sessions import ClassicSession, RejectedError, RemoteSession, Session, jvm
@@ -93,7 +94,14 @@ def _in_both(
         with suppress(UnsupportedError):
             condition_of(plan)  # A constant that fails, as in "id" = 1, rules out Spark's meaning.
         _require_unambiguous(written, doubts)
-    translated = _translated(written, plan, table, session)
+    try:
+        translated = _translated(written, plan, table, session)
+    except PredicateError:
+        # The part that has no translation may need none.
+        if len(parts := conjuncts(written)) == 1:
+            raise
+        translated = reduce(conjunction, (resolve_predicate(each, table, session) for each in parts))
+        translated = Predicate(written, translated.sql, translated.identity)
     # Earlier releases have recorded the digest of the written form for such a job.
     return Predicate(written, translated.sql) if is_zone_right else translated
 
