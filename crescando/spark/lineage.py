@@ -10,7 +10,7 @@ have the origins ``INPUT``, none, ``SCAN | VOLATILE`` and ``VOLATILE``.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Flag, auto
 from typing import Any, NamedTuple
 
@@ -23,7 +23,7 @@ class Origin(Flag):
     SCAN = auto()
     """Rows that are read from the store."""
     VOLATILE = auto()
-    """The clock, a random value, or a value that is looked up in the store."""
+    """The clock, a random value, or a lookup in the store, which also has the origin of its rows."""
 
 
 CONSTANT = Origin(0)
@@ -60,6 +60,8 @@ class Tracer:
     """
 
     def __init__(self, jvm: Any, stream: Traced | None = None) -> None:
+        self.has_met_changes = False
+        """Whether a traced plan reads a stream of the store's changes."""
         self._stream = stream
         self._definitions: dict[int, Traced] = {}
         self._bytes = jvm.scala.reflect.ClassTag.Byte()
@@ -77,14 +79,14 @@ class Tracer:
         rows = _union(each.rows for each in children)
         if name == "Union":
             columns = zip(*(each.origins for each in children), strict=True)
-            return Traced(rows, ids, [_union(each) for each in columns])
+            return Traced(rows, ids, list(map(_of_branches, columns)))
         if name.endswith("MapInArrow"):
             function = plan.expressions().head()
             if self._calls(function, b"_extract_task"):
                 return Traced(Origin.SCAN, ids, [Origin.SCAN] * len(ids))
             if self._calls(function, b"_lookup_task"):
                 given = children[0].origins
-                return Traced(rows, ids, given + [Origin.VOLATILE] * (len(ids) - len(given)))
+                return Traced(rows, ids, given + [rows | Origin.VOLATILE] * (len(ids) - len(given)))
         inputs = {key: origin for each in children for key, origin in each.by_id().items()}
         if name == "Expand":
             columns = zip(*map(_items, _items(plan.projections())), strict=True)
@@ -100,11 +102,11 @@ class Tracer:
             defined = _items(plan.expressions())
         aliases = [each for each in defined if each.nodeName() == "Alias"]
         known = inputs | {_id_of(each): self._origin(each.child(), inputs, rows) for each in aliases}
+        if name == "Project" and plan.child().nodeName() == "OneRowRelation":
+            known = {key: origin or Origin.INPUT for key, origin in known.items()}  # As in a list of VALUES.
+        other = _of_whole_rows(rows)  # As in mapInPandas.
         if name == "Generate":
             other = self._origin(plan.generator(), inputs, rows)
-        else:
-            # A function of whole rows, such as that of mapInPandas, derives from the source of those rows.
-            other = Origin.SCAN if rows == Origin.SCAN else Origin.INPUT
         return Traced(rows, ids, [known.get(each, other) for each in ids])
 
     def _leaf(self, plan: Any, name: str, ids: list[int]) -> Traced:
@@ -112,6 +114,8 @@ class Tracer:
             return definition._replace(ids=ids)
         if name == "LogicalRDD" and self._stream is not None and ids == self._stream.ids:
             return self._stream
+        if name == "StreamingRelationV2" and plan.table().name().lower() == "crescando":
+            self.has_met_changes = True
         is_stored = name == "DataSourceV2Relation" and plan.table().name().lower() == "crescando"
         origin = Origin.SCAN if is_stored else Origin.INPUT
         return Traced(origin, ids, [origin] * len(ids))
@@ -126,22 +130,32 @@ class Tracer:
         if name in ("ScalarSubquery", "ListQuery", "Exists"):
             subquery = self.trace(expression.plan())
             origin = subquery.rows if name == "Exists" else _union(subquery.origins)
-            return (origin & ~Origin.SCAN) | Origin.VOLATILE if Origin.SCAN in origin else origin
+            return rows | Origin.VOLATILE if Origin.SCAN in origin else origin
         origin = _union(self._origin(each, inputs, rows) for each in _items(expression.children()))
         if name in _CLOCKS or name in _RANDOM:
             return origin | Origin.VOLATILE
         if name in _USER_FUNCTIONS and not expression.udfDeterministic():
             return origin | Origin.VOLATILE
         if name == "PythonUDF" and self._calls(expression, b"_udf_task"):
-            return origin | Origin.VOLATILE
+            return rows | Origin.VOLATILE
         if name in ("AggregateExpression", "WindowExpression") and origin == CONSTANT:
-            return rows  # As in count(*).
+            return _of_whole_rows(rows)  # As in count(*).
         return origin
 
     def _calls(self, udf: Any, task: bytes) -> bool:
         """Return whether a pickled Python function is one of the connector's; registration can rename it."""
         pickled = bytes(udf.func().command().toArray(self._bytes))
         return b"crescando.spark." in pickled and task in pickled
+
+
+def _of_whole_rows(rows: Origin) -> Origin:
+    """Return the origin of a value that names no column. It derives from the store only if all rows do."""
+    return Origin.SCAN if rows == Origin.SCAN else Origin.INPUT
+
+
+def _of_branches(origins: Sequence[Origin]) -> Origin:
+    """Return the origin of a union's column. It may vary only if it does in every branch."""
+    return _union(origins) if all(each & ~Origin.INPUT for each in origins) else Origin.INPUT
 
 
 def _items(sequence: Any) -> list[Any]:

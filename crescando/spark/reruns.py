@@ -3,6 +3,9 @@
 A write is skipped as a repeat if it has the same keys, and the same values in every column that does not
 derive from the clock, random values or the store. The load leaves those columns out of its digest. If Spark
 does not expose the plan, all columns are compared.
+
+The keys of a change stream derive from the store too. There, the proof of a repeat is that Spark replays the
+same micro-batch, which the time of its planning identifies.
 """
 
 from __future__ import annotations
@@ -13,6 +16,8 @@ from typing import Any
 
 import msgspec
 
+from crescando.client.bulk.repeats import NO_ROWS
+from crescando.client.bulk.tickets import PartReceipt
 from crescando.schema import TableSchema
 from crescando.spark.lineage import Origin, Tracer
 
@@ -31,10 +36,14 @@ class PlanFacts(msgspec.Struct, frozen=True):
         The origin of each column of the frame; empty if they are unknown.
     planned_ms : int
         The time at which a stream first planned the micro-batch, which a replay retains; otherwise 0.
+    reads_changes : bool
+        Whether that stream reads a table's changes. Its replay may then have any other rows, and the next
+        micro-batch is right whether the sink keeps the original or the replay; see `change_stream`.
     """
 
     origins: tuple[Origin, ...] = ()
     planned_ms: int = 0
+    reads_changes: bool = False
 
     @classmethod
     def decode(cls, option: str | None) -> PlanFacts:
@@ -62,13 +71,20 @@ def _facts(plan: Any) -> PlanFacts:
 
     context = SparkContext.getOrCreate()
     execution = _running_stream(context)
-    stream = None if execution is None else Tracer(context._jvm).trace(execution.analyzedPlan())
-    if stream is not None and plan.nodeName() == "WriteToDataSourceV2":
-        planned_ms = execution.lastExecution().offsetSeqMetadata().batchTimestampMs()
-        return PlanFacts(tuple(stream.origins), planned_ms)
+    if execution is None:
+        return PlanFacts(tuple(Tracer(context._jvm).trace(_query_of(plan)).origins))
+    tracer = Tracer(context._jvm)
+    traced = tracer.trace(execution.analyzedPlan())
+    if plan.nodeName() != "WriteToDataSourceV2":  # This is a write within foreachBatch.
+        traced = Tracer(context._jvm, traced).trace(_query_of(plan))
+    planned_ms = execution.lastExecution().offsetSeqMetadata().batchTimestampMs()
+    return PlanFacts(tuple(traced.origins), planned_ms, tracer.has_met_changes)
+
+
+def _query_of(plan: Any) -> Any:
     while plan.output().isEmpty() and plan.children().size() == 1:
         plan = plan.children().head()
-    return PlanFacts(tuple(Tracer(context._jvm, stream).trace(plan).origins))
+    return plan
 
 
 class VaryingInputs:
@@ -107,3 +123,12 @@ def varying_columns(table: TableSchema, columns: Sequence[str], origins: Sequenc
         for name, varies in zip(columns, varying, strict=True)
         if varies and name not in table.declared_key
     )
+
+
+def stamped(receipts: Sequence[PartReceipt], planned_ms: int) -> list[PartReceipt]:
+    """Return the receipts of a micro-batch with second digests that add up to its `PlanFacts.planned_ms`."""
+    times = [planned_ms] + [0] * (len(receipts) - 1)
+    return [
+        msgspec.structs.replace(receipt, stable_digest=((receipt.digest or NO_ROWS)[0], time))
+        for receipt, time in zip(receipts, times, strict=True)
+    ]

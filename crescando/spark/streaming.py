@@ -15,18 +15,17 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from crescando.catalog.jobs import Fingerprint
-from crescando.client.bulk.repeats import NO_ROWS
-from crescando.client.bulk.tickets import LoadTicket, PartReceipt
+from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import JobConflictError, SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
-from crescando.spark.reruns import QUERY_ID_PROPERTY, PlanFacts
+from crescando.spark.reruns import QUERY_ID_PROPERTY
 from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
 
@@ -98,12 +97,10 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[EpochPart], epoch: int)
     if not epochs[0].query:
         raise SpecError("Spark did not report the ID of this streaming query: set the option job")
     ticket = msgspec.structs.replace(ticket, fingerprint=_MICRO_BATCH)
-    stamped = _stamped(staged, PlanFacts.decode(options.varying_inputs).planned_ms)
     try:
-        commit(options, ticket, stamped, job=epochs[0].query, epoch=epoch)
+        commit(options, ticket, staged, job=epochs[0].query, epoch=epoch)
     except JobConflictError as error:
-        # Only the first digest differs, or an earlier release has recorded the write's mode and no time.
-        if error.difference not in ("timestamps", "mode"):
+        if error.difference != "mode":  # An earlier release has recorded the write's mode, and no time.
             raise SpecError(
                 f"nothing was written to table {options.table!r}, because the query has already committed "
                 f"another micro-batch {epoch} or a later one, so its checkpoint was restored or edited: to "
@@ -112,19 +109,6 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[EpochPart], epoch: int)
         logger.warning(
             "micro-batch %d for table %r is skipped, because its query has committed it", epoch, options.table
         )
-
-
-def _stamped(staged: Sequence[TaskResult], planned_ms: int) -> list[TaskResult]:
-    """Return the results with receipts whose second digests add up to `planned_ms`."""
-    if any(each.fault for each in staged):
-        return list(staged)
-    stamped = []
-    for index, result in enumerate(staged):
-        receipt = PartReceipt.decode(result.receipt)
-        complete, _ = receipt.digest or NO_ROWS
-        receipt = msgspec.structs.replace(receipt, stable_digest=(complete, planned_ms if index == 0 else 0))
-        stamped.append(replace(result, receipt=receipt.encode()))
-    return stamped
 
 
 def abort_epoch(options: WriteOptions, epochs: Sequence[EpochPart]) -> None:

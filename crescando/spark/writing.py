@@ -7,6 +7,7 @@ not help, and the driver should report the error.
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 import uuid
@@ -20,7 +21,7 @@ import msgspec
 
 from crescando.client.bulk.chunks import BUFFER_BYTES, BUFFER_ROWS
 from crescando.client.bulk.replace_where import bind_replace_where
-from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
+from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
     ConstraintError,
@@ -38,7 +39,7 @@ from crescando.spark.options import WriteOptions
 from crescando.spark.predicates.predicate import Predicate
 from crescando.spark.predicates.resolution import conjunction, resolve_condition, resolve_predicate
 from crescando.spark.predicates.sessions import ClassicSession, Session
-from crescando.spark.reruns import PlanFacts, varying_columns
+from crescando.spark.reruns import PlanFacts, stamped, varying_columns
 from crescando.spark.types import check_write, columns_of, data_type, resolve, table_schema
 from crescando.types import NAMELESS
 
@@ -46,6 +47,8 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
     from crescando.session.store import Store
+
+logger = logging.getLogger(__name__)
 
 _ATTEMPT_BITS = (1 << 31) - 1
 
@@ -299,7 +302,20 @@ def commit(
             # A DataFrame without partitions is an empty load, which may still overwrite the table.
             with store.stage(ticket, 0, 0) as part:
                 receipts.append(part.finish(options.timeout_s))
-        return load.commit(receipts, options.timeout_s, may_differ=options.may_differ or "nothing")
+        facts, may_differ = PlanFacts.decode(options.varying_inputs), options.may_differ
+        # An unnamed write has an epoch only in a stream; see `streaming`.
+        is_timed = epoch is not None if options.job is None else facts.reads_changes and may_differ is None
+        if not is_timed:
+            return load.commit(receipts, options.timeout_s, may_differ=may_differ or "nothing")
+        try:
+            return load.commit(stamped(receipts, facts.planned_ms), options.timeout_s)
+        except JobConflictError as error:
+            if error.difference != "timestamps":  # Otherwise the second digests, and so the times, are equal.
+                raise
+            logger.warning(
+                "the replay of micro-batch %d for table %r has other rows", error.epoch, error.table
+            )
+            return REPEAT
 
 
 def abort(options: WriteOptions, ticket: LoadTicket) -> None:

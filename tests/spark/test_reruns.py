@@ -13,10 +13,12 @@ from crescando.spark import extract, load, lookup, lookup_udf
 from crescando.spark.lineage import CONSTANT, Origin
 from crescando.spark.reruns import PlanFacts, varying_inputs
 from tests.scale import full_only, scaled
+from tests.spark.conftest import needs_spark
 from tests.spark.declared import Declared
 from tests.spark.tables import fresh
 
 INPUT, SCAN, VOLATILE = Origin.INPUT, Origin.SCAN, Origin.VOLATILE
+LOOKED_UP = INPUT | VOLATILE
 REFUSED = (JobConflictError, PySparkException)
 
 
@@ -36,16 +38,18 @@ def origins(frame):
         ("SELECT id, 1, id + 1, input_file_name() FROM range(3)", [INPUT, CONSTANT, INPUT, CONSTANT]),
         ("SELECT now(), current_timestamp(), localtimestamp(), curdate(), unix_timestamp()", [VOLATILE] * 5),
         ("SELECT rand(), randn(1), uuid(), shuffle(array(1)), uniform(1, 9), randstr(3)", [VOLATILE] * 6),
-        ("SELECT current_user(), current_timezone(), monotonically_increasing_id()", [CONSTANT] * 3),
+        ("SELECT current_user(), current_timezone(), monotonically_increasing_id()", [INPUT] * 3),
         ("SELECT id, date_add(current_date(), int(id)) FROM range(3)", [INPUT, INPUT | VOLATILE]),
         ("SELECT id FROM range(3) WHERE rand() < 0.5 AND id IN (SELECT id FROM {t})", [INPUT]),
         ("SELECT r.id, day, r.id + day FROM range(3) r JOIN {t} USING (id)", [INPUT, SCAN, INPUT | SCAN]),
         ("SELECT day, count(*), row_number() OVER (ORDER BY day) FROM {t} GROUP BY day", [SCAN] * 3),
         ("SELECT count(*), max(now()) FROM range(3)", [INPUT, VOLATILE]),
-        ("SELECT (SELECT count(*) FROM {t}), (SELECT max(id) FROM range(3))", [VOLATILE, INPUT]),
-        ("SELECT EXISTS (SELECT 1 FROM {t} t WHERE t.id = r.id) FROM range(3) r", [VOLATILE]),
+        ("SELECT (SELECT count(*) FROM {t}), (SELECT max(id) FROM range(3))", [LOOKED_UP, INPUT]),
+        ("SELECT EXISTS (SELECT 1 FROM {t} t WHERE t.id = r.id) FROM range(3) r", [LOOKED_UP]),
+        ("SELECT count(*) FROM range(3) JOIN {t} USING (id)", [INPUT]),
+        ("SELECT day, now() FROM {t} UNION SELECT 7, now()", [INPUT, VOLATILE]),
         ("WITH c AS (SELECT id, now() n FROM range(3)) SELECT b.n, a.id FROM c a, c b", [VOLATILE, INPUT]),
-        ("SELECT id, id FROM range(3) UNION SELECT id, rand() FROM range(3)", [INPUT, INPUT | VOLATILE]),
+        ("SELECT id, id FROM range(3) UNION SELECT id, rand() FROM range(3)", [INPUT, INPUT]),
         ("SELECT id, explode(array(rand())), explode(array(id)) FROM range(3)", [INPUT, VOLATILE, INPUT]),
         ("SELECT a, b, sum(a) FROM (SELECT id a, now() b FROM range(3)) GROUP BY ROLLUP (a, b)",
          [INPUT, VOLATILE, INPUT]),
@@ -69,7 +73,7 @@ def test_the_origins_of_functions(spark, stored, at):
         INPUT,
         mixed,
     ]
-    assert origins(lookup(frame, stored, "id", **at)) == [INPUT, VOLATILE]
+    assert origins(lookup(frame, stored, "id", **at)) == [INPUT, LOOKED_UP]
     assert origins(extract(spark, stored, **at)) == [SCAN, SCAN]
     assert origins(frame.mapInArrow(same, "id long")) == [INPUT]
     assert origins(frame.withColumn("r", F.rand()).mapInPandas(same, "id long, r double")) == [INPUT, INPUT]
@@ -119,6 +123,7 @@ def test_an_audit_column_hides_no_other_rows(spark, store, at, write, key):
         ("", "SELECT id, day FROM {t}", False),
         ("", "SELECT 7L AS id, day FROM {t}", False),
         ("", "SELECT r.id, day FROM range(3) r JOIN {t} USING (id)", True),
+        ("", "SELECT (SELECT max(day) FROM {t}) AS id, bigint(rand()) AS day", False),
         ("", "SELECT 7L AS id, (SELECT sum(day) FROM {t}) AS day", True),
     ],
 )
@@ -196,3 +201,29 @@ def test_a_checkpoint_distinguishes_a_replay_from_a_new_micro_batch(spark, store
         stream.run("backup")
     stream.run("backup", job="restored")
     assert stream.table.count() == 3
+
+
+@needs_spark(4, 2)
+@pytest.mark.parametrize("route", scaled(["sink"], ["sink", "foreachBatch"]))
+def test_a_change_stream_continues_after_a_replay_with_later_changes(spark, store, at, tmp_path, route):
+    source, copy = Declared(spark, store, at), create(store, "id BIGINT PRIMARY KEY, day BIGINT")
+    options = {**at, "table": copy.name, "write": "upsert", "job": "copy"}
+
+    def run(checkpoint):
+        changes = spark.readStream.load(format="crescando", **source.options, changes=True)
+        writer = changes.where("_change = 'upsert'").select("id", "day").writeStream
+        if route == "sink":
+            writer = writer.format("crescando").options(**options)
+        else:
+            writer = writer.foreachBatch(lambda batch, epoch: load(batch, epoch=epoch, **options))
+        query = writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / checkpoint))
+        assert query.awaitTermination(300)
+
+    run("first")
+    for name in ("0", ".0.crc"):
+        (tmp_path / "first" / "commits" / name).unlink()
+    source.add(7)
+    run("first")
+    assert dict(copy.select().rows()) == source.stored()
+    with pytest.raises(PySparkException, match="other rows"):
+        run("second")
