@@ -150,10 +150,21 @@ def test_a_cycle_claims_the_sort_for_its_index(stores, monkeypatch):
         if n_bytes > 100 * N_ROWS:
             raise QueryMemoryError(f"{NO_MEMORY}: refused")
 
-    monkeypatch.setattr(matcher, "_UNRANKED_READS_MAX", 0)
+    monkeypatch.setattr(matcher, "_UNRANKED_OPERATIONS_MAX", 0)
     monkeypatch.setattr(CycleGuard, "claim", refuse)
     with in_cycles(), pytest.raises(QueryMemoryError, match="refused"):
         stores[0].sql("SELECT id FROM t WHERE rising > 'order-0069990' AND n > 0").rows()
+
+
+def test_a_write_by_a_range_of_strings_sorts_none():
+    with crescando.open() as store, spy(Dictionary, "_order_of") as order_of:
+        store.sql(
+            f"CREATE TABLE w AS SELECT 0 AS n, 's' || i AS s FROM generate_series(1, {N_ROWS}) AS g (i)"
+        )
+        order_of.reset_mock()
+        assert store.sql("UPDATE w SET n = 1 WHERE s > 's9990'").affected == 9
+        assert store.sql("DELETE FROM w WHERE s LIKE 's6999%'").affected == 11
+        assert sum(len(call.args[1]) for call in order_of.call_args_list) < N_ROWS / 2
 
 
 def test_a_sort_claims_its_memory():

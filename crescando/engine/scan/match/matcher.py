@@ -52,8 +52,8 @@ _CROSS_ROWS_MAX = 512
 _RUN_PAIRS_MIN = 1_024
 """Runs of this many pairs of one operation are evaluated separately, which avoids gathering constants."""
 
-_UNRANKED_READS_MAX = 16
-"""The comparisons of so many reads with every string cost about as much as sorting those."""
+_UNRANKED_OPERATIONS_MAX = 16
+"""The comparisons of so many operations with every string cost about as much as sorting those."""
 
 _SAMPLE_OPERATIONS = 64
 """About this many operations are sampled to estimate a path."""
@@ -313,9 +313,9 @@ class Matcher:
         return paths
 
     def _needs_costly_ranks(self, path: ColumnPath) -> bool:
-        """Return whether a few reads should compare their strings instead of sorting a large dictionary."""
+        """Return whether a few operations should compare strings instead of sorting a large dictionary."""
         dictionary = None if path.is_point else self._table.dictionaries.get(path.column)
-        are_few = self._plan.is_read and len(self._operations) <= _UNRANKED_READS_MAX
+        are_few = len(self._operations) <= _UNRANKED_OPERATIONS_MAX
         return are_few and dictionary is not None and dictionary.is_costly_to_rank
 
     def _choose(self) -> Path | None:
