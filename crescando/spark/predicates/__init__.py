@@ -1,4 +1,4 @@
-"""Give the predicate of an option, such as ``where`` or ``replace_where``, the meaning of ``frame.where``.
+"""Resolve the predicate of an option, such as ``where`` or ``replace_where``, as ``frame.where`` would.
 
 The store evaluates every predicate, but its SQL differs from Spark's, and it computes in UTC. A predicate
 that means the same in both is used as written. Spark resolves any other, and the result is translated. Where
