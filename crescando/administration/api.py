@@ -23,7 +23,8 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
-from crescando.routing.control import Command, MessageId, SetMinReplicas
+from crescando.routing.comparison import Difference
+from crescando.routing.control import Command, Finalize, MessageId, SetMinReplicas
 from crescando.routing.rubberband.changes import RingChange, RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
@@ -245,7 +246,12 @@ class Administration:
         from crescando.administration.table_checks import verified
 
         deadline = Deadline(timeout_s)
-        return verified(self._queries.compare(timeout_s), self._ensure_connected(), deadline)
+        config = self._queries.compare(timeout_s)
+        return verified(config, self._ensure_connected(), deadline, self._withheld_differences())
+
+    def _withheld_differences(self) -> set[Difference]:
+        """Return the differences that only the nodes report, because an upgrade is pending."""
+        return set()
 
     def set_min_replicas(self, count: int, *, timeout_s: float | None = None) -> None:
         """Set the fewest replicas that may acknowledge a write, until the whole cluster next starts."""
@@ -257,6 +263,11 @@ class Administration:
         ControlHandle(self._ensure_connected(), done, lambda _: None, "the change of min_replicas").result(
             timeout_s
         )
+
+    def _finalize(self, order: Finalize) -> None:
+        """Raise the cluster's level, for ``crescando upgrade finalize``."""
+        done = self._connected_client().order(order, lambda _: None)
+        ControlHandle(self._ensure_connected(), done, lambda _: None, "the finalization").result()
 
     # Membership.
 

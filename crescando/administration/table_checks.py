@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 
@@ -14,14 +15,17 @@ from crescando.client.futures.waiting import Deadline, wait
 from crescando.client.table import Table
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.errors import CrescandoError, UnknownTableError
+from crescando.routing.comparison import Difference
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, TableSchema
 from crescando.scopes import covers
 
 
-def verified(config: StoreConfig, dispatcher: Dispatcher, deadline: Deadline) -> Verification:
+def verified(
+    config: StoreConfig, dispatcher: Dispatcher, deadline: Deadline, withheld: Collection[Difference] = ()
+) -> Verification:
     """Return the whole result of ``verify``, given a Config that has the verdict."""
-    result, verdict = verification_of(config), config.membership.comparison.verdict
+    result, verdict = verification_of(config, withheld), config.membership.comparison.verdict
     for table in (each for each in config.tables if not (each.view or each.is_hidden)):
         if not verdict.ranges:
             problem = "was not compared: that needs an engine with the migration capability"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
+from crescando.routing.comparison import Difference
 from crescando.routing.store import StoreConfig
 
 
@@ -22,6 +24,8 @@ class TableDifference:
         The number of keys that are stored more than once. If there are any, `nodes` is empty.
     example : str
         One of those keys.
+    during_upgrade : bool
+        Whether an upgrade was pending, so that the difference was only reported.
     """
 
     table: str
@@ -29,6 +33,7 @@ class TableDifference:
     is_decided: bool
     duplicate_keys: int = 0
     example: str = ""
+    during_upgrade: bool = False
 
     def __str__(self) -> str:
         if self.duplicate_keys:
@@ -37,6 +42,10 @@ class TableDifference:
                 f"{self.example}, because its partitioner has changed; copy the right rows to a new table"
             )
         nodes = ", ".join(self.nodes)
+        if self.during_upgrade:
+            return (
+                f"table {self.table!r} differs on {nodes}; no replica is expelled while an upgrade is pending"
+            )
         if self.is_decided:
             return f"table {self.table!r} was wrong on {nodes}, which no longer serves until it is repaired"
         return f"table {self.table!r} differs on {nodes}, and no majority of sound replicas decides"
@@ -77,12 +86,21 @@ class Verification:
         return "\n  ".join((*lines, *map(str, self.differences), *self.omissions))
 
 
-def verification_of(config: StoreConfig) -> Verification:
-    """Return the latest result, for the tables that still exist."""
+def verification_of(config: StoreConfig, withheld: Collection[Difference] = ()) -> Verification:
+    """Return the latest result, for the tables that still exist.
+
+    `withheld` are the differences that storage processes have kept out of it; see `digests.Rehearsal`.
+    """
     verdict = config.membership.comparison.verdict
+    in_verdict = [each for each in verdict.differences if all(x.table != each.table for x in withheld)]
     differences = tuple(
-        TableDifference(schema.name, tuple(process.node for process in each.processes), each.is_decided)
-        for each in verdict.differences
+        TableDifference(
+            schema.name,
+            tuple(process.node for process in each.processes),
+            is_decided=each.is_decided and each not in withheld,
+            during_upgrade=each in withheld,
+        )
+        for each in sorted((*in_verdict, *withheld))
         if (schema := config.catalog.by_id(each.table)) is not None
     )
     return Verification(verdict.n_compared, verdict.n_single, differences)

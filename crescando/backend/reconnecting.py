@@ -31,6 +31,7 @@ from crescando.errors import (
     OperationError,
     ReadCancelledError,
     RefusedError,
+    SessionRefusedError,
 )
 from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.core import CANCELLED_UNSENT
@@ -78,7 +79,8 @@ class ReconnectingBackend(LoopBackend):
     make_core : callable
         Returns a client with a new identity, for the cluster as last discovered.
     discover : callable
-        Starts a search for a working router; the result is its configuration, or None.
+        Starts a search for a working router; the result is its configuration, or None. It raises
+        `SessionRefusedError` if this client may not use the cluster.
     """
 
     core: FencedClient
@@ -303,7 +305,12 @@ class ReconnectingBackend(LoopBackend):
         self._is_searching = False
         if found.cancelled() or not self._pump.is_running or (self._closed and not self._has_work()):
             return
-        config, core = found.result(), self.core
+        try:
+            config, core = found.result(), self.core
+        except SessionRefusedError as error:
+            for work in self._take_held():
+                self._reject(work, RefusedError(f"not sent: {error}"))
+            return
         if config is None or not (
             core.is_closed or (core.multicast.lead is None and not config.is_member(core.me))
         ):

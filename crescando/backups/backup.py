@@ -37,7 +37,7 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
-from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
+from crescando.durability.format import Counter, Manifest, Marker, State
 from crescando.durability.local_disk import LocalDisk, LocalSource
 from crescando.durability.lock import DirectoryLock
 from crescando.durability.manifest import read_manifest
@@ -56,6 +56,7 @@ from crescando.errors import (
     SnapshotExpiredError,
     SpecError,
 )
+from crescando.levels import DISK_FORMATS, LEVEL, level_of
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.registry import Configured, select
 from crescando.routing.control import Restore
@@ -130,13 +131,15 @@ def _backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
         # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
         state = _pinned_state(pinned, _counters(store))
-        state = with_routing(state, _config(store), next(iter(pinned._holdings.values())).routing_state)
+        config = _config(store)
+        state = with_routing(state, config, next(iter(pinned._holdings.values())).routing_state)
         if not state.tables:
             raise SpecError("the store has only temporary or uncommitted tables, which a backup omits")
         found = read_marker(disk)
         if found is not None and (found.kind, found.generation) != ("backup", 0):
             raise DiskError(str(disk.root), "already holds a store or a backup; choose a new directory")
-        marker = Marker(VERSION, os.urandom(16).hex(), 0, "backup")
+        # Until an upgrade is final, the previous release must be able to restore it.
+        marker = Marker(DISK_FORMATS[min(level_of(config), LEVEL)], os.urandom(16).hex(), 0, "backup")
         try:
             disk.remove(generation_path(1))
             disk.write(MARKER, msgspec.json.encode(marker))

@@ -87,7 +87,9 @@ def _run(args: argparse.Namespace) -> int:
 
         open_backup(args.directory)  # Validate before --db creates a store.
     opened = (
-        connected(*find_file(args.file)) if args.db is None else open_directory(args.db, only_reads=is_backup)
+        connected(*find_file(args.file), writes=not is_backup)
+        if args.db is None
+        else open_directory(args.db, only_reads=is_backup)
     )
     with opened as store:
         done = (crescando.backup if is_backup else crescando.restore)(store, args.directory)

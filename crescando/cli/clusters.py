@@ -377,7 +377,7 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
             raise SpecError(f"{process} is not running on this host")
         os.kill(current.nodes[process.node], signal.SIGKILL)
 
-    with connected(file, Path(running.folder)) as store:
+    with connected(file, Path(running.folder), writes=True) as store:
         if table in store.tables():
             raise SpecError(
                 f"table {table!r} already exists and the demo would drop it; drop it first, or run the demo "
@@ -393,9 +393,14 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 
 
 @contextmanager
-def connected(file: ClusterFile, folder: Path, **options: Any) -> Iterator[Store[RemoteCluster]]:
-    """Connect to a cluster as its administrator, through any node of the file that still exists."""
-    from crescando.cluster.remote import connect
+def connected(
+    file: ClusterFile, folder: Path, *, writes: bool = False, **options: Any
+) -> Iterator[Store[RemoteCluster]]:
+    """Connect to a cluster as its administrator, through any node of the file that still exists.
+
+    A command that `writes` rows or tables is refused until an upgrade is final, like any other client.
+    """
+    from crescando.cluster.remote import connect, connect_operator
     from crescando.nodes.credentials import certificate_path
 
     certificates = folder / file.certificates
@@ -405,7 +410,8 @@ def connected(file: ClusterFile, folder: Path, **options: Any) -> Iterator[Store
             "operator's machine"
         )
     url = f"crescando://{','.join(entry.address for entry in file.entries)}"
-    with connect(url, tls=certificates, client=ADMIN, transport=file.spec.transport, **options) as store:
+    opener: Callable[..., Store[RemoteCluster]] = connect if writes else connect_operator
+    with opener(url, tls=certificates, client=ADMIN, transport=file.spec.transport, **options) as store:
         yield store
 
 

@@ -28,6 +28,7 @@ from crescando.cli import (
     restart,
     sql,
     starter,
+    upgrade,
 )
 from crescando.cli.output import printable
 from crescando.dashboard import PORT
@@ -122,6 +123,7 @@ def _parser() -> argparse.ArgumentParser:
     clusters.register(commands)
     dashboard.register(commands)
     restart.register(commands)
+    upgrade.register(commands)
     elastic.register(commands)
     growth.register(commands)
     backups.register(commands)

@@ -14,6 +14,7 @@ import signal
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from crescando.cli.clusters import add_cluster_options, connected, find_file, seconds
@@ -21,6 +22,7 @@ from crescando.errors import CredentialsError, CrescandoError, DeadlineError, Sp
 
 if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+    from crescando.nodes.launch.rolling import RollingRestart
     from crescando.types import ProcessId
 
 TIMEOUT_S = 600.0
@@ -35,36 +37,55 @@ def register(commands: Any) -> None:
     )
     restart.add_argument("nodes", nargs="*", metavar="NODE", help="nodes or hosts to restart (default: all)")
     restart.add_argument("--rolling", action="store_true", required=True, help="restart one node at a time")
-    restart.add_argument(
+    add_restart_options(restart)
+    add_cluster_options(restart)
+    restart.set_defaults(run=_restart)
+
+
+def add_restart_options(command: argparse.ArgumentParser) -> None:
+    """Add the options that `rolling_restart` reads."""
+    command.add_argument(
         "--exec",
         metavar="COMMAND",
         help="command that restarts a node, run without a shell after substituting {node} and {host}; "
         "without {node}, it must restart all nodes of the host; "
         "required unless the cluster was started from this directory with 'crescando up'",
     )
-    restart.add_argument(
+    command.add_argument(
         "--timeout",
         type=seconds,
         metavar="SECONDS",
         default=TIMEOUT_S,
         help=f"seconds to wait for each node (default: {TIMEOUT_S:g})",
     )
-    add_cluster_options(restart)
-    restart.set_defaults(run=_restart)
 
 
 def _restart(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.discovery import survey
-    from crescando.nodes.launch.rolling import RollingRestart
-    from crescando.nodes.monitor.health import fetch_health
-
     file, folder = find_file(args.file)
-    with suppress(CredentialsError):  # It is reported after any error in the arguments.
-        file = survey(file, observer_credentials(folder / file.certificates)).file
+    file = current_file(file, folder)
     # The launcher of a host can restart only its own nodes.
     names = args.nodes or ([file.host] if file.host and args.exec is None else [])
     entries = [entry for name in names for entry in _named(file, name)]
+    rolling_restart(file, folder, args).run(entries)
+    return 0
+
+
+def current_file(file: ClusterFile, folder: Path) -> ClusterFile:
+    """Return a cluster file with the nodes and addresses that the cluster reports."""
+    from crescando.nodes.credentials import observer_credentials
+    from crescando.nodes.discovery import survey
+
+    with suppress(CredentialsError):  # It is reported after any error in the arguments.
+        return survey(file, observer_credentials(folder / file.certificates)).file
+    return file
+
+
+def rolling_restart(file: ClusterFile, folder: Path, args: argparse.Namespace) -> RollingRestart:
+    """Return the rolling restart that a command's options describe."""
+    from crescando.nodes.credentials import observer_credentials
+    from crescando.nodes.launch.rolling import RollingRestart
+    from crescando.nodes.monitor.health import fetch_health
+
     restart = _by_launcher(file) if args.exec is None else _by_command(args.exec, args.timeout)
     credentials = observer_credentials(folder / file.certificates)
     by_host = args.exec is not None and "{node}" not in args.exec
@@ -77,10 +98,9 @@ def _restart(args: argparse.Namespace) -> int:
         record = {"node": process.node, "process": str(process)}
         print(json.dumps(record) if args.json else f"{process.node} restarted as {process}", flush=True)
 
-    RollingRestart(
+    return RollingRestart(
         file, lambda: fetch_health(file, credentials), restart, replace, report, args.timeout, by_host
-    ).run(entries)
-    return 0
+    )
 
 
 def _named(file: ClusterFile, name: str) -> list[NodeEntry]:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from crescando._clock import time
 from crescando.errors import DeadlineError, SessionRefusedError
+from crescando.levels import LEVEL, client_refusal
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import NodeClient
 from crescando.protocol.discovery import NODE, NodeStatus, ProcessAddress, node_of
@@ -33,7 +34,7 @@ _Candidate = ProcessAddress | tuple[str, int]
 
 
 class Locator:
-    """Use it in the thread of the client's event loop.
+    """Use it in the thread of the client's event loop. It finds no cluster below `needed_level`.
 
     Attributes
     ----------
@@ -51,7 +52,10 @@ class Locator:
         addresses: AddressBook,
         rpc: NodeClient,
         transport: NetworkTransport,
+        needed_level: int = LEVEL,
     ) -> None:
+        self._needed_level = needed_level
+        self._level_refusal = ""  # Why this client may not use the cluster, according to its leader.
         self.entries = tuple(entries)
         self._addresses, self._rpc, self._transport = addresses, rpc, transport
         self._roster: Roster | None = None
@@ -75,6 +79,7 @@ class Locator:
         """Search until a router has described the cluster."""
         deadline_s = time.monotonic() + timeout_s
         while not await self.refresh():
+            self.check_level()
             refusals = [self._refusals[address] for address in self.entries]
             # An address may have been reassigned, so give up early only if all refuse permanently.
             if all(error.is_permanent for error in refusals):
@@ -88,6 +93,11 @@ class Locator:
                     f"({'; '.join(problems)})"
                 )
             await asyncio.sleep(RETRY_S)
+
+    def check_level(self) -> None:
+        """Raise `SessionRefusedError` if the last search has found a cluster of an unsuitable version."""
+        if self._level_refusal:
+            raise SessionRefusedError("the cluster", self._level_refusal, True)
 
     async def refresh(self) -> bool:
         """Fetch the description and the addresses; return whether a router has responded."""
@@ -191,9 +201,16 @@ class Locator:
         is_later = bool(described.hosts) and newest([self._roster, described.roster]) is not self._roster
         if has_router or is_later or self._roster is None:
             self._adopt(described)
-        if has_router:
+        if not has_router:
+            return False
+        is_embedded = described.roster is None
+        refusal = client_refusal(described.cluster_level, self._needed_level, is_embedded=is_embedded)
+        # A router that has just restarted may not have learned of a finalization yet.
+        if not refusal or any(host.lead == host.process for host in described.hosts):
+            self._level_refusal = refusal
+        if not refusal:
             self.description, self._preferred = described, node
-        return has_router
+        return not refusal
 
     def _adopt(self, described: NodeStatus) -> None:
         if self._roster is not None and described.roster is not None:

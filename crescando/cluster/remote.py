@@ -40,6 +40,7 @@ from crescando.errors import (
     RefusedError,
     SpecError,
 )
+from crescando.levels import LEVEL, PREVIOUS_LEVEL
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.client_limits import remote_limits
 from crescando.nodes.credentials import client_credentials
@@ -60,6 +61,7 @@ from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
+from crescando.routing.comparison import Difference
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
@@ -112,6 +114,8 @@ class RemoteCluster(Administration):
         The cluster's transport plug-in.
     directory : Path, optional
         The data directory in which an embedded store publishes its address.
+    needed_level : int
+        The lowest level of a cluster that this client uses; see `crescando.levels`.
 
     Raises
     ------
@@ -128,6 +132,7 @@ class RemoteCluster(Administration):
         timeout_s: float = TIMEOUT_S_DEFAULT,
         transport: Choice = "tls",
         directory: Path | None = None,
+        needed_level: int = LEVEL,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self._directory = directory
@@ -156,7 +161,9 @@ class RemoteCluster(Administration):
             self._loop.stop(1.0)
             raise
         self._node_client = NodeClient(DiscoveryClient(self._next_process()), self._transport, self._loop)
-        self._locator: Locator = Locator(entries, self._addresses, self._node_client, self._transport)
+        self._locator: Locator = Locator(
+            entries, self._addresses, self._node_client, self._transport, needed_level
+        )
         self._loop.call(self._node_client.start)
         try:
             self._run(self._locator.find(self.name, connect_s)).result()
@@ -192,6 +199,7 @@ class RemoteCluster(Administration):
         if self._backends:
             # The cluster may have changed since the first session started.
             self._refresh()
+        self._locator.check_level()
         key = object()
         ended = partial(self._session_ended, key)
         backend = self._backends[key] = (
@@ -222,7 +230,10 @@ class RemoteCluster(Administration):
 
     async def _find_config(self) -> StoreConfig | None:
         self._relocate()
-        return decode_config(self._description.config) if await self._locator.refresh() else None
+        if await self._locator.refresh():
+            return decode_config(self._description.config)
+        self._locator.check_level()  # The cluster may have been replaced by one of an earlier release.
+        return None
 
     def _relocate(self) -> None:
         """Adopt the new address and certificate of a served directory after a restart."""
@@ -291,6 +302,11 @@ class RemoteCluster(Administration):
 
     def _known_members(self) -> tuple[ProcessStatus, ...]:
         return tuple(status for status in self._hosted if status.process.role != "router")
+
+    def _withheld_differences(self) -> set[Difference]:
+        if self._description.cluster_level >= LEVEL:
+            return set()
+        return {x for reply in self.described().values() if reply for x in reply.vitals.differences}
 
     def members(self) -> tuple[ProcessId, ...]:
         """Return the members of the router group, as reported by the leader.
@@ -569,7 +585,8 @@ def connect(
     CredentialsError
         If the certificate cannot be used.
     SessionRefusedError
-        If the cluster rejects the certificate or is not the cluster that it was issued for.
+        If the cluster rejects the certificate, is not the cluster that it was issued for, or has not been
+        upgraded to this version.
     DeadlineError
         If no router is found within ``connect_s``.
     """
@@ -596,15 +613,35 @@ def connect(
         connect_s=checked_timeout(connect_s, CONNECT_S),
         timeout_s=checked_timeout(timeout_s, TIMEOUT_S_DEFAULT),
     )
+    return _store_of(cluster, timeout_s=timeout_s, atomic_statements=atomic_statements, dialect=dialect)
+
+
+def connect_operator(
+    url: str, *, tls: Path, client: str, transport: Choice, connect_s: float = CONNECT_S
+) -> Store[RemoteCluster]:
+    """Connect an operator's command, which also works before an upgrade is final.
+
+    The store is read-only then, because replicas of the previous release might not understand its writes.
+    """
+    cluster = RemoteCluster(
+        parse_url(url),
+        client_credentials(tls, client),
+        transport=transport,
+        connect_s=connect_s,
+        needed_level=PREVIOUS_LEVEL,
+    )
+    is_pending = cluster._description.cluster_level < LEVEL
+    return _store_of(cluster, timeout_s=TIMEOUT_S_DEFAULT, read_only=is_pending)
+
+
+def _store_of(cluster: RemoteCluster, **options: Any) -> Store[RemoteCluster]:
     store = Store(
         cluster.default,
         connect=cluster.connect,
         cluster=cluster,
         shutdown=cluster.shutdown,
         description=f"a client of the cluster {cluster.name!r}",
-        timeout_s=timeout_s,
-        atomic_statements=atomic_statements,
-        dialect=dialect,
+        **options,
     )
     close_at_exit(store)
     return store

@@ -131,6 +131,7 @@ function nodeRow(node, colors) {
     {},
     html("td", {}, svg("svg", {}, swatch), node.name),
     html("td", {}, node.role),
+    html("td", {}, node.version ?? ""),
     html("td", { class: node.is_faulty ? "bad" : node.state === "leader" ? "good" : "" }, node.state),
     ...COLUMNS.map(([, key, format]) => html("td", {}, isStorage ? format(node[key]) : "")),
   );
@@ -154,7 +155,8 @@ function list(items, row) {
 function render(view) {
   const storages = view.nodes.filter((node) => node.role === "storage");
   const colors = new Map(storages.map((node, i) => [node.name, COLORS[i % COLORS.length]]));
-  const headings = ["Node", "Role", "State", ...COLUMNS.map(([title]) => title)].map((title) => html("th", {}, title));
+  const titles = ["Node", "Role", "Version", "State", ...COLUMNS.map(([title]) => title)];
+  const headings = titles.map((title) => html("th", {}, title));
   fill("name", view.name);
   fill("summary", `leader: ${view.leader ?? "none"} · charts: last ${Math.round(span(view.history))} s`);
   fill("warnings", ...view.warnings.map(({ message, hint }) => html("li", {}, message, note(hint))));
@@ -164,6 +166,7 @@ function render(view) {
   fill("nodes", html("tr", {}, ...headings), ...view.nodes.map((node) => nodeRow(node, colors)));
   fill("tables", ...list(view.tables, (name) => html("code", {}, name)));
   fill("moves", ...list(view.moves, moveRow));
+  fill("clients", ...list(view.clients, ({ version, names }) => html("div", {}, `${version}: ${names.join(", ")}`)));
   fill("statements", ...list(view.statements, statementRow));
   document.querySelector("main").hidden = false;
 }

@@ -70,12 +70,14 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
             "name": node.entry.node,
             "role": node.entry.role,
             "state": _state(node, health),
+            "version": None if node.described is None else node.described.version,
             "is_faulty": bool(node.fault) or _has_failed(node, config),
             **_figures([own]),
         }
         for node, own in zip(health.nodes, values, strict=True)
     ]
-    warnings = [{"message": problem.message, "hint": problem.hint} for problem in health.problems]
+    versions = health.versions
+    warnings = [{"message": x.message, "hint": x.hint} for x in (*health.problems, *versions.warnings())]
     if faulty := [f"{node['name']} ({node['state']})" for node in nodes if node["is_faulty"]]:
         warnings.append({"message": f"Faulty nodes: {', '.join(faulty)}", "hint": ""})
     ring = zip(config.ring.ids, config.ring.processes, strict=True) if isinstance(config, Rubberband) else ()
@@ -85,6 +87,7 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
         "leader": next((node["name"] for node in nodes if node["state"] == "leader"), None),
         "warnings": warnings,
         "nodes": nodes,
+        "clients": [{"version": version, "names": names} for version, names in versions.clients.items()],
         "totals": _figures(values),
         "ring": [{"at": at / RING_MAX, "name": process.node} for at, process in ring],
         "ranges": None if config is None else list(_ranges(health, config)),

@@ -40,6 +40,7 @@ from crescando.durability.set_aside import (
 )
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
+from crescando.levels import DISK_FORMATS, LEVEL, PREVIOUS_LEVEL
 from crescando.routing.store import StoreConfig
 from crescando.runtime.scan_threads import ScanThreads
 from crescando.spec import Durability
@@ -165,6 +166,11 @@ class DataDirectory:
 
     To start: `begin`, `recover` for each storage process, `prepare`, then `commit`. In a cluster, `start`
     identifies the attempt; a node that joins a running cluster only calls `commit`.
+
+    Attributes
+    ----------
+    level : int
+        The level whose disk format `prepare` and `commit` record. A node sets it to that of its cluster.
     """
 
     def __init__(
@@ -174,7 +180,9 @@ class DataDirectory:
         self._settings = settings
         marker = read_marker(disk)
         self._kind = kind
-        self.marker = marker or Marker(VERSION, "", 0, kind)
+        self.level = LEVEL
+        # A new node may be about to join a cluster that can still be rolled back.
+        self.marker = marker or Marker(DISK_FORMATS[PREVIOUS_LEVEL if kind == "node" else LEVEL], "", 0, kind)
         check_kind(disk, self.marker, kind)
         self._generation = self.marker.generation
         if marker is None:
@@ -200,7 +208,7 @@ class DataDirectory:
         if has_writes or (is_ahead and self._kind != "node"):
             raise damaged(self.disk, MARKER, f"is older than the writes in {root}")
         if is_ahead:  # That attempt read a disk that is absent now.
-            set_aside_generation(self.disk, self.marker.store, generation)
+            set_aside_generation(self.disk, self.marker, generation)
         self.disk.remove(root)
         self._generation = generation
 
@@ -256,8 +264,19 @@ class DataDirectory:
         """Return the journal of a process that starts empty."""
         root = generation_path(self._generation)
         return DiskJournal(
-            self.disk, root, me, self._settings, keeps_receipts=self._is_shared, first_segment=first_segment
+            self.disk,
+            root,
+            me,
+            self._settings,
+            keeps_receipts=self._is_shared,
+            first_segment=first_segment,
+            on_level=self.raise_level,
         )
+
+    def raise_level(self, level: int) -> None:
+        """Record the disk format of a level before anything is written in it, unless the marker has it."""
+        if DISK_FORMATS[level] > self.marker.format:
+            self._write_marker(replace(self.marker, format=DISK_FORMATS[level]))
 
     def _set_torn_segments_aside(self, recovery: Recovery) -> None:
         # An invalid last record is usually an interrupted write, but it may be a damaged, acknowledged one.
@@ -269,21 +288,24 @@ class DataDirectory:
         self._set_torn_segments_aside(recovery)
         self._remove_replaced()
         replaced = recovery.generation if self.disk in recovery.sources and not keeps_old else 0
-        self._write_marker(replace(self.marker, format=VERSION, prepared=start, replaced=replaced))
+        disk_format = max(self.marker.format, DISK_FORMATS[self.level])  # The old one is still current.
+        self._write_marker(replace(self.marker, format=disk_format, prepared=start, replaced=replaced))
 
     def commit(self, store: str, generation: int, start: str = "") -> None:
         """Make a generation the current one, and delete or set aside the earlier ones."""
         old = self.marker
         self._remove_replaced()
         if start and start not in (old.start, old.prepared) and generation in self._generations():
-            set_aside_generation(self.disk, old.store, generation)
+            set_aside_generation(self.disk, old, generation)
         replaced = old.replaced if start == old.prepared and old.replaced < generation else 0
-        self._write_marker(Marker(VERSION, store, generation, self._kind, start, "", replaced))
+        self._write_marker(
+            Marker(DISK_FORMATS[self.level], store, generation, self._kind, start, "", replaced)
+        )
         self._generation = generation
         self._remove_replaced()
         for number in self._generations():
             if number < generation:
-                set_aside_generation(self.disk, store, number)
+                set_aside_generation(self.disk, replace(old, store=store), number)
         if paths := set_aside_paths(self.disk):
             _log.warning("%s; %s", describe_set_aside(paths), HINT)
 
@@ -300,7 +322,7 @@ class DataDirectory:
     def set_rows_aside(self) -> None:
         """Keep the current generation for the operator, and out of any recovery."""
         if self.marker.generation in self._generations():
-            set_aside_generation(self.disk, self.marker.store, self.marker.generation)
+            set_aside_generation(self.disk, self.marker, self.marker.generation)
 
     def _remove_replaced(self) -> None:
         if 0 < self.marker.replaced < self.marker.generation:

@@ -12,9 +12,11 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.levels import DISK_FORMATS, LEVEL
 from crescando.segment_format import Layout as SegmentLayout
 
-VERSION = 9
+VERSION = DISK_FORMATS[LEVEL]
+"""The latest format. A cluster writes that of its level."""
 
 MARKER = "store.json"
 

@@ -7,7 +7,7 @@ to replay (`spec.Durability`); the disk's thread writes it from a snapshot.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from math import inf
 from operator import attrgetter
@@ -33,6 +33,7 @@ from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
+from crescando.levels import level_of
 from crescando.roles.storage.bulk.migration_worker import TimeBudget, writes_of
 from crescando.roles.storage.persistence import (
     Checkpoint,
@@ -72,7 +73,10 @@ _status = lru_cache(maxsize=64)(JournalStatus)
 
 
 class DiskJournal:
-    """Implements `roles.storage.persistence.Journal` within one generation (see `directory`)."""
+    """Implements `roles.storage.persistence.Journal` within one generation (see `directory`).
+
+    `on_level` receives the cluster's level before each configuration message is logged.
+    """
 
     def __init__(
         self,
@@ -83,7 +87,9 @@ class DiskJournal:
         *,
         keeps_receipts: bool = False,
         first_segment: int = 1,
+        on_level: Callable[[int], None] = lambda _: None,
     ) -> None:
+        self._on_level = on_level
         self._receipts = ReceiptBook() if keeps_receipts else None
         self._disk = disk
         self._generation = generation
@@ -153,6 +159,7 @@ class DiskJournal:
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
         if isinstance(step, LogConfig):
+            self._on_level(level_of(step.config))
             self._is_incremental = is_segment_engine(engine)
             n_entries = len(self._record.entries)
             self._log_config(step)

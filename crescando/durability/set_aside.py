@@ -11,7 +11,7 @@ from itertools import count
 import msgspec
 
 from crescando.durability.disk import Disk, ReadableDisk
-from crescando.durability.format import MARKER, VERSION, Marker
+from crescando.durability.format import MARKER, Marker
 from crescando.durability.recovery import generation_path
 
 SET_ASIDE = "set-aside"
@@ -20,12 +20,13 @@ SET_ASIDE = "set-aside"
 HINT = "check them for missing writes, then delete them; see 'Files that were set aside' in the manual"
 
 
-def set_aside_generation(disk: Disk, store: str, generation: int) -> None:
-    """Move a generation into a directory that opens as an embedded store."""
+def set_aside_generation(disk: Disk, marker: Marker, generation: int) -> None:
+    """Move a generation into a directory that opens as an embedded store; `marker` is that of its store."""
     root = generation_path(generation)
     # An interrupted call leaves a directory with only a marker, which is reused.
     folder = next(path for path in _paths(root) if set(disk.names(path)) <= {MARKER})
-    disk.write(f"{folder}/{MARKER}", msgspec.json.encode(Marker(VERSION, store, generation, SET_ASIDE)))
+    moved = Marker(marker.format, marker.store, generation, SET_ASIDE)
+    disk.write(f"{folder}/{MARKER}", msgspec.json.encode(moved))
     disk.move(root, f"{folder}/{root}")
 
 

@@ -14,10 +14,12 @@ from typing import Any
 
 import msgspec
 
+from crescando.levels import FIRST_LEVEL
 from crescando.process import Output
 from crescando.protocol.branches import PreparationProgress
 from crescando.protocol.findings import Findings, LogEnd
 from crescando.registry import Plugin
+from crescando.routing.comparison import Difference
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster, Standing
 from crescando.types import Number, ProcessId
 
@@ -69,6 +71,8 @@ class Vitals(msgspec.Struct, frozen=True, array_like=True):
     """Why it has aborted its last incoming transfer."""
     denied: frozenset[str] = frozenset()
     """Its deny-list."""
+    differences: tuple[Difference, ...] = ()
+    """What the last comparison of replicas has found, if that ran during an upgrade."""
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
@@ -101,6 +105,14 @@ class ProcessState(msgspec.Struct, frozen=True, array_like=True):
     counters: dict[str, int]
     is_standby: bool = False
     preparing: tuple[PreparationProgress, ...] = ()
+
+
+class ClientVersion(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """The number of sessions that the clients with one name and version have open at a router."""
+
+    version: str
+    name: str
+    sessions: int
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
@@ -136,6 +148,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
         Why the cluster does not start, and the remedy.
     possible_loss
         What the cluster's start may have lost, with an operator's consent.
+    level, cluster_level
+        The level of the node's release, and that of `config`.
     """
 
     version: str
@@ -159,6 +173,9 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     vitals: Vitals = Vitals()
     start_verdict: tuple[str, str] | None = None
     possible_loss: str = ""
+    level: int = FIRST_LEVEL
+    cluster_level: int = FIRST_LEVEL
+    clients: tuple[ClientVersion, ...] = ()
 
 
 NO_LEADER = "no router leads"
@@ -266,7 +283,7 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
         Why the logs did not permit the last attempt to start, and the `Census.source` of that attempt.
     roster, layout, log_ends
         As stored; a running node reports its present roster.
-    store, generation, start, prepared
+    store, generation, start, prepared, stored_level
         From its ``store.json``.
     routers
         The router group, if the node leads it.
@@ -295,11 +312,17 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     routers: tuple[ProcessId, ...] = ()
     disk_fault: str = ""
     """Why it cannot write. It then only lets the others read its files."""
+    stored_level: int = FIRST_LEVEL
 
     @property
     def token(self) -> str:
         """Changes whenever the node starts over."""
         return self.applicant.record.token
+
+    @property
+    def level(self) -> int:
+        """The level of the node's release."""
+        return self.applicant.record.level
 
 
 class ReadFile(msgspec.Struct, frozen=True, array_like=True, tag="read-file"):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from crescando.errors import OUTDATED
+from crescando.levels import LEVEL, VERSION
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog
@@ -20,6 +21,7 @@ from crescando.routing.control import (
     Depart,
     Drain,
     Expel,
+    Finalize,
     Follow,
     LoadMessage,
     MembershipMessage,
@@ -55,6 +57,7 @@ def check_control(
     | Follow
     | ReportHeadroom
     | Denied
+    | Finalize
     | LoadMessage,
     membership: AppMembership,
     catalog: Catalog,
@@ -81,6 +84,12 @@ def check_control(
         case SetMinReplicas(count):
             if sender.role != "client" or count < 1:
                 raise Refusal(f"{sender} cannot set min_replicas to {count}: a client can, to at least 1")
+        case Finalize(level):
+            if sender.role != "client" or level > LEVEL:
+                raise Refusal(
+                    f"{sender} cannot raise the cluster to level {level}: a client can, and crescando "
+                    f"{VERSION} supports up to {LEVEL}"
+                )
         case Expel(processes):
             if sender.role != "super" or sender in processes:
                 raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")

@@ -137,6 +137,18 @@ class SetMinReplicas(msgspec.Struct, frozen=True, array_like=True, tag="min_repl
     count: int
 
 
+class Finalize(msgspec.Struct, frozen=True, array_like=True, tag="finalize"):
+    """An administrator's order to raise the cluster's level; see `crescando.levels`.
+
+    The sender has found that every process of one roster, named by `start` and `roster_version`, supports
+    the level. Under any other roster the message is refused; see `ecast.mseq.MSeq`.
+    """
+
+    level: int
+    start: str
+    roster_version: int
+
+
 class CreateTable(msgspec.Struct, frozen=True, array_like=True, tag="create"):
     """Create a table; ids and versions inside `schema` are ignored."""
 
@@ -557,6 +569,7 @@ ControlMessage = (
     | Restore
     | Denied
     | ReportHeadroom
+    | Finalize
 )
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")

@@ -17,6 +17,7 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.levels import FIRST_LEVEL, LEVEL
 from crescando.types import ProcessId
 
 Address = tuple[str, int]
@@ -36,7 +37,7 @@ class NodeRecord(Struct, frozen=True, array_like=True):
     incarnation : int
         The last one granted since the cluster started, or 0. Initial processes have 1.
     token : str
-        The random name of the operating-system process to which it was granted.
+        The random name of the operating-system process to which it was granted; see `token_of`.
     former : tuple of (host, port)
         The addresses from which the node has moved.
     has_returned : bool
@@ -61,6 +62,16 @@ class NodeRecord(Struct, frozen=True, array_like=True):
     def location(self) -> str:
         """The address as ``host:port``."""
         return location_of(self.address)
+
+    @property
+    def level(self) -> int:
+        """The level of the release that the node has last run."""
+        level, separator, _ = self.token.partition(":")
+        return int(level) if separator and level.isdecimal() else FIRST_LEVEL
+
+    def revoked(self) -> NodeRecord:
+        """Return the record without a grant. Its token keeps only the level."""
+        return replace(self, incarnation=0, token=self.token[: self.token.find(":") + 1])
 
 
 class Applicant(Struct, frozen=True, array_like=True):
@@ -159,6 +170,14 @@ class Roster(Struct, frozen=True, array_like=True):
         nodes = [*(each for each in self.nodes if each.node != record.node), record]
         nodes.sort(key=lambda each: name_order(each.node))
         return replace(self, nodes=tuple(nodes), version=self.version + 1)
+
+
+def token_of(random_name: str) -> str:
+    """Return the token of a process of this release.
+
+    It includes the level, because a leader of version 0.7.0 passes tokens on but drops appended fields.
+    """
+    return f"{LEVEL}:{random_name}"
 
 
 def newest(rosters: Iterable[Roster | None]) -> Roster | None:

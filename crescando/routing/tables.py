@@ -22,6 +22,7 @@ import numpy as np
 
 from crescando.catalog.differences import difference
 from crescando.errors import PluginError, RemoteProtocolError
+from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
 from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
@@ -38,6 +39,7 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
+    Finalize,
     Follow,
     Join,
     Leave,
@@ -134,7 +136,7 @@ class BaseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             supers=frozenset(founding.supers),
             min_replicas=founding.min_replicas,
         )
-        state = _State(founding.plugin, _saved(rules, cls), storages, labels, membership)
+        state = _State(founding.plugin, _saved(rules, cls), storages, labels, membership, cluster_level=LEVEL)
         config = TableConfig(cls, state)
         if founding.placement is not None:
             raise unsupported(config, f"the {founding.placement}")
@@ -165,7 +167,9 @@ class _Table(msgspec.Struct, frozen=True, array_like=True):
     write: tuple[ProcessId, ...] | str = ()
 
 
-class _State(msgspec.Struct, frozen=True, array_like=True):
+class _FirstState(msgspec.Struct, frozen=True, array_like=True):
+    """The encoding at `FIRST_LEVEL`. Routers of two releases compare its digest, so it cannot change."""
+
     plugin: Plugin
     rules: str  # The fields of the `BaseConfig` subclass, as JSON.
     founders: tuple[ProcessId, ...]  # The first storage processes; no others can hold tables.
@@ -177,6 +181,10 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     headroom: Headroom = NO_SHORTAGE
     retired: frozenset[str] = frozenset()
     restores: tuple[tuple[ProcessId, Restore], ...] = ()  # Those in progress, each with its client.
+
+
+class _State(_FirstState, frozen=True, array_like=True):
+    cluster_level: int = FIRST_LEVEL
 
 
 class SavedState(msgspec.Struct):
@@ -255,6 +263,14 @@ class TableConfig:
     @property
     def loads(self) -> Loads:
         return self._state.loads
+
+    @property
+    def cluster_level(self) -> int:
+        return self._state.cluster_level
+
+    def at_level(self, level: int) -> Self:
+        """Return this Config at another level."""
+        return self._with(cluster_level=level)
 
     def is_member(self, process: ProcessId) -> bool:
         return process in self.membership
@@ -473,6 +489,8 @@ class TableConfig:
                 return self._commanded(body, is_strict)
             case Restore():
                 return self._with_restore(body, sender, is_strict)
+            case Finalize(level):
+                return self.at_level(max(level, self.cluster_level))
             case ReportHeadroom():
                 return self._with(headroom=state.headroom.after(sender, body))
             case Pin(pinned):
@@ -704,7 +722,8 @@ class TableConfig:
 
     @cached_property
     def _encoded(self) -> bytes:
-        return msgspec.msgpack.encode(self._state, order="deterministic")
+        state = narrowed(self._state, _FirstState) if self.cluster_level == FIRST_LEVEL else self._state
+        return msgspec.msgpack.encode(state, order="deterministic")
 
     def encode(self) -> bytes:
         return self._encoded

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -13,12 +14,13 @@ from typing import TypeVar
 import msgspec
 
 from crescando.errors import RemoteProtocolError
+from crescando.levels import VERSION, release_of
 from crescando.registry import Plugin
 from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
 PROTOCOL = 10
-"""Version of the message protocol; peers with different versions refuse each other."""
+"""Peers with different versions refuse each other, so it no longer changes; see `crescando.levels`."""
 
 OTHER_PROTOCOL = "received protocol version"
 """The start of that refusal's reason, in every release."""
@@ -195,10 +197,7 @@ def decode_handshake(kind: type[W], body: bytes) -> W:
         if kind is not Refuse:
             version = _VERSION_DECODER.decode(body).protocol
             if version != PROTOCOL:
-                raise RemoteProtocolError(
-                    f"{OTHER_PROTOCOL} {version}, expected {PROTOCOL}; run the same crescando version on "
-                    "both sides"
-                )
+                raise RemoteProtocolError(_protocol_mismatch(version, PROTOCOL))
         message = _DECODERS[kind].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         fault = str(error)[:REASON_CHARACTERS_MAX]
@@ -208,6 +207,21 @@ def decode_handshake(kind: type[W], body: bytes) -> W:
     if not all(is_name(process.role) and is_name(process.node) for process in named):
         raise RemoteProtocolError(f"malformed {kind.__name__.lower()}: invalid process name")
     return message
+
+
+def explained_refusal(reason: str) -> str:
+    """Return a peer's reason for a refusal. An earlier release names only the numbers of two protocols."""
+    found = re.match(rf"{OTHER_PROTOCOL} {PROTOCOL}, expected (\d{{1,4}}); ", reason)
+    return reason if found is None else _protocol_mismatch(PROTOCOL, int(found[1]))
+
+
+def _protocol_mismatch(received: int, expected: int) -> str:
+    other = expected if received == PROTOCOL else received
+    release = f"crescando {release_of(other)}" if other < PROTOCOL else "an unknown release"
+    return (
+        f"{OTHER_PROTOCOL} {received}, expected {expected}: {release} cannot work with {VERSION}; upgrade "
+        "the older side, and if that is a cluster, stop all its hosts first"
+    )
 
 
 def _processes(value: object) -> tuple[ProcessId, ...]:

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from crescando.certificates import Authority
+from crescando.levels import VERSION
 from crescando.nodes import discovery
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.launch import doctor
 from crescando.nodes.launch.doctor import CheckResult, run_checks
-from crescando.nodes.monitor.inspection import VERSION
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from tests.nodes.clusters import write_cluster
 

@@ -10,7 +10,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from crescando.routing.control import Compare, Restore, SetMinReplicas
+from crescando.routing.control import Compare, Finalize, Restore, SetMinReplicas
 
 pytest.importorskip("cryptography")
 
@@ -74,6 +74,7 @@ def test_whoever_adds_a_configuration_message_says_whether_it_takes_the_right() 
     known = set(get_args(ConfigMessage)) - {Denied}
 
     assert known - set(rights.UNPRIVILEGED) == {
+        Finalize,
         Command,
         Reconfigure,
         DropChange,

@@ -24,6 +24,7 @@ from typing import Literal
 from crescando.composition.components import Components
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
+from crescando.levels import VERSION
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.credentials import RENEWAL_HINT, certificate_for, certificate_path, observer_credentials
 from crescando.nodes.launch.host_names import is_loopback, resolves_to_loopback
@@ -32,7 +33,6 @@ from crescando.nodes.launch.ring_summary import RingSummary, local_sources, ring
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
-from crescando.nodes.monitor.inspection import VERSION
 from crescando.transport.causes import REFUSED
 from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.warming import VARIABLE, compiling
@@ -327,7 +327,8 @@ def _check_nodes(file: ClusterFile, health: Health | None) -> Iterator[CheckResu
         grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
         yield CheckResult("cluster", grade, problem.message, problem.hint)
     for warning in health.warnings:
-        yield CheckResult("cluster", "warning", warning.message, warning.hint)
+        what = "versions" if warning.kind in ("mixed_versions", "upgrade_pending") else "cluster"
+        yield CheckResult(what, "warning", warning.message, warning.hint)
     for node in health.nodes:
         if node.is_removed:
             yield CheckResult("nodes", "good", f"{node.entry.node} was removed from the cluster")
@@ -362,7 +363,7 @@ def _node_fault(file: ClusterFile, node: NodeHealth) -> CheckResult:
             "versions",
             "fault",
             f"{where} runs a release of crescando with another protocol ({node.fault.partition(': ')[2]})",
-            f"install the same release on every host (this one has {VERSION}); see the upgrade guide",
+            f"stop all hosts, and start them on one version (this one has {VERSION}); see the upgrade guide",
         )
     return CheckResult("nodes", "fault", f"{where} {node.fault}", _node_hint(file, node))
 
@@ -389,8 +390,8 @@ def _node_hint(file: ClusterFile, node: NodeHealth) -> str:
 def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
     """Compare the nodes' versions and clocks with this host's."""
     responding = [node for node in health.nodes if node.described is not None]
-    versions = {node.described.version for node in responding if node.described is not None}
-    if versions == {VERSION}:
+    versions = health.versions
+    if list(versions.nodes) == [VERSION]:
         yield CheckResult(
             "versions", "good", f"all {len(responding)} responding nodes run crescando {VERSION}"
         )
@@ -401,8 +402,10 @@ def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
                     "versions",
                     "warning",
                     f"{node.entry.node} runs crescando {node.described.version}, but this host has {VERSION}",
-                    "run the same version on every node; see the upgrade guide",
+                    "run 'crescando upgrade' with the later version; see the upgrade guide",
                 )
+    for version, names in versions.clients.items():
+        yield CheckResult("versions", "good", f"clients of crescando {version}: {', '.join(names)}")
     skewed = [node for node in responding if abs(node.skew_s) > SKEW_MAX_S]
     for node in skewed:
         direction = "ahead of" if node.skew_s > 0 else "behind"

@@ -75,6 +75,8 @@ class RollingRestart:
         Limit for each wait.
     by_host : bool
         Whether `restart` restarts all nodes on the host of its argument.
+    version : str
+        Unless empty, the version that a node must run after its restart.
     """
 
     file: ClusterFile
@@ -84,6 +86,7 @@ class RollingRestart:
     report: Callable[[ProcessId], object]
     timeout_s: float
     by_host: bool = False
+    version: str = ""
 
     def run(self, entries: Sequence[NodeEntry] = ()) -> None:
         """Restart the given nodes, or all running ones.
@@ -118,8 +121,18 @@ class RollingRestart:
                 raise DeadlineError(
                     f"the rolling restart stopped at {name}: {error}; nodes remaining: {rest}"
                 ) from error
+            self._check_version(group, health)
             for entry in group:
                 self.report(_processes(health)[entry])
+
+    def _check_version(self, group: Sequence[NodeEntry], health: Health) -> None:
+        for node in health.nodes:
+            if node.entry in group and node.described and self.version not in ("", node.described.version):
+                raise SpecError(
+                    f"{node.entry.node} on {node.entry.host} has restarted, but runs crescando "
+                    f"{node.described.version} instead of {self.version}; install that version where its "
+                    "service starts it, and repeat the command"
+                )
 
     def _group_of(self, entry: NodeEntry, health: Health) -> tuple[NodeEntry, ...]:
         """Return the nodes that restart together with one."""

@@ -76,7 +76,8 @@ class Causes:
             )
 
     def _differences(self, config: StoreConfig) -> Iterator[Problem]:
-        for each in verification_of(config).differences:
+        withheld = {each for reply in self._replies.values() for each in reply.vitals.differences}
+        for each in verification_of(config, withheld).differences:
             if not each.is_decided:
                 yield Problem(
                     "replicas_differ",

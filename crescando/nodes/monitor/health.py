@@ -18,6 +18,7 @@ from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import Connections, NodeReply, survey
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis, Problem
+from crescando.nodes.monitor.versions import Versions
 from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config, user_tables
@@ -97,6 +98,10 @@ class Health:
             and all(len(each.owners) >= each.replication for each in self.config.replica_sets())
         )
 
+    @property
+    def versions(self) -> Versions:
+        return Versions.of({node.entry.node: node.described for node in self.nodes if node.described})
+
     def to_json(self) -> dict[str, Any]:
         config = self.config
         return {
@@ -107,6 +112,7 @@ class Health:
             "replication": None if config is None else replication_of(config),
             "min_replicas": self.min_replicas,
             "lead_router": None if self.lead is None else str(self.lead),
+            "versions": self.versions.to_json(),
             "nodes": [
                 {
                     "node": node.entry.node,
@@ -114,6 +120,7 @@ class Health:
                     "address": node.entry.address,
                     "process": None if node.host is None else str(node.host.process),
                     "pid": None if node.described is None else node.described.pid,
+                    "version": None if node.described is None else node.described.version,
                     "state": node.state,
                     "fault": node.fault,
                     "is_removed": node.is_removed,
@@ -149,6 +156,8 @@ class Health:
             host = node.host
             name = f"{node.entry.role}/{node.entry.node}" if host is None else str(host.process)
             yield f"  {name:<26} {node.entry.address:<22} {self._state(node)}"
+        for line in self.versions.lines():
+            yield f"  {line}"
         config = self.config
         if isinstance(config, Rubberband):
             lost = ", ".join(str(process) for process in sorted(config.failed))
@@ -253,7 +262,8 @@ def _assess(
     diagnosis = Diagnosis([node.entry for node in nodes], replies, config, is_durable=is_durable)
     causes = Causes({x.entry.node: x.entry.host for x in nodes if not x.is_removed}, replies, config)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
-    problems, warnings = (*diagnosis.problems(), *causes.faults()), tuple(causes.warnings())
+    problems = (*diagnosis.problems(), *causes.faults())
+    warnings = (*causes.warnings(), *Versions.of(replies).warnings())
     silent = [node for node in nodes if not (node.described or node.is_removed)]
     if not replies and any(OTHER_PROTOCOL in node.fault for node in silent):
         hint = "the nodes run another version of crescando; use theirs, or upgrade them"

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import os
+import re
 import time
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
 from crescando.composition.hosting import HostedProcess, Processes
 from crescando.consensus.base import ReadRounds, Reconfiguration
+from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, release_of
 from crescando.process import ProcessCore
 from crescando.protocol.branches import PreparationProgress
-from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
+from crescando.protocol.discovery import ClientVersion, NodeStatus, ProcessAddress, ProcessState
 from crescando.roles.storage.core import Storage
 from crescando.routing.ecast.router import Router
 from crescando.types import NO_POSITION, ProcessId
 
-VERSION = importlib.metadata.version("crescando")
+_VERSION = re.compile(r"[0-9A-Za-z.+!-]{1,40}")
 
 
 def lead_of(core: ProcessCore | None) -> ProcessId | None:
@@ -79,6 +81,8 @@ def describe_processes(
     """
     hosts: list[ProcessState] = []
     config, problem = b"", None
+    cluster_level = FIRST_LEVEL
+    clients: tuple[ClientVersion, ...] = ()
     if processes is not None:
         counters = processes.counters()
         latest = [me for role in ("router", "storage", "super") for me in processes.of_role(role)]
@@ -89,6 +93,7 @@ def describe_processes(
         if newest is not None:
             config = newest.mseq.config.encode()
             routers = newest.broadcast.membership.members
+            cluster_level, clients = level_of(newest.mseq.config), _clients_of(newest)
         else:
             known = (getattr(processes[me].core, "multicast", None) for me in latest)
             routers = next((each.routers for each in known if each is not None), routers)
@@ -104,7 +109,18 @@ def describe_processes(
         read_refusal=processes.refusal(ReadRounds) if processes else "",
         change_refusal=processes.refusal(Reconfiguration) if processes else "",
         consensus_problem=problem,
+        level=LEVEL,
+        cluster_level=cluster_level,
+        clients=clients,
     )
+
+
+def _clients_of(router: Router[Any]) -> tuple[ClientVersion, ...]:
+    sessions = Counter[tuple[str, str]]()
+    for client, stated in router.client_versions.items():
+        version = stated or release_of(FIRST_LEVEL)
+        sessions[version if _VERSION.fullmatch(version) else "unknown", client.node] += 1
+    return tuple(ClientVersion(version, name, n) for (version, name), n in sorted(sessions.items()))
 
 
 def _recency(router: Router[Any]) -> tuple[int, int]:

@@ -105,7 +105,8 @@ class _MetricsCollector:
             )
             for key, named in _PER_PROCESS.items()
         )
-        for name, description, labels, values in (*own, *_node_families(described), *self.families):
+        families = (*own, *_node_families(described), *_version_families(described), *self.families)
+        for name, description, labels, values in families:
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
             family = kind(f"crescando_{name}", description, labels=labels)
             for each in values.items():
@@ -157,6 +158,21 @@ def _node_families(described: NodeStatus) -> Iterator[Family]:
             ("node", "cause"),
             {(process.node, cause): 1 for process, cause in faulty},
         )
+
+
+def _version_families(described: NodeStatus) -> Iterator[Family]:
+    """Yield a router's view of an upgrade. Each reports it, since the leader may run the earlier release."""
+    if not described.config or not any(host.is_ready for host in described.hosts):
+        return
+    sessions: dict[tuple[str, ...], float] = {(x.name, x.version): x.sessions for x in described.clients}
+    yield Family(
+        "client_sessions", "Sessions that are connected to this router.", ("client", "version"), sessions
+    )
+    yield Family(
+        "level", "The cluster's level, which a finalized upgrade raises.", (), {(): described.cluster_level}
+    )
+    is_pending = described.cluster_level < described.level
+    yield Family("upgrade_pending", "Whether the upgrade to this version is not final.", (), {(): is_pending})
 
 
 def _values(host: ProcessState) -> dict[str, float]:

@@ -40,6 +40,8 @@ Kind = Literal[
     "link_blocked",
     "repair_failing",
     "certificates_expiring",
+    "mixed_versions",
+    "upgrade_pending",
 ]
 
 _FROM_DISK = "start them to recover from data_dir; if that does not begin, restart every node"

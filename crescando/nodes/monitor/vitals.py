@@ -47,6 +47,7 @@ class Gauges:
             unreachable,
             repair_fault,
             credentials.denied if isinstance(credentials, FileCredentials) else frozenset(),
+            core.rehearsal.differences if isinstance(core, Storage) else (),
         )
 
     def _unreachable(self, core: ProcessCore | None, roster: Roster | None) -> dict[str, str]:

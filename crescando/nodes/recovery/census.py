@@ -16,6 +16,7 @@ from functools import cached_property
 
 from msgspec.structs import asdict, replace
 
+from crescando.levels import FIRST_LEVEL, node_refusal
 from crescando.nodes.recovery.evidence import Evidence, Running, layouts_of
 from crescando.nodes.recovery.genesis import renewed
 from crescando.protocol.discovery import Layout, NodeStatus, Phase, Startup
@@ -33,6 +34,8 @@ _KEYS = {
     "is_durable": "whether cluster.data_dir is set",
 }
 
+_RETURNING = ("member", "absent")
+
 
 class Census:
     """The conclusions from one round of replies, which are given by node name.
@@ -43,7 +46,9 @@ class Census:
         That of the leader, or else the latest one.
         A directory of another store than the running one is ignored.
     states : dict
-        The replies, without those of the nodes that the roster refuses.
+        The replies, without those of the nodes that the roster refuses, or that are `outdated`.
+    outdated : dict
+        The nodes whose release cannot continue from the stored data, each with the reason.
     """
 
     def __init__(self, replies: Mapping[str, Startup]) -> None:
@@ -51,9 +56,18 @@ class Census:
         related = [each for each in replies.values() if not stores or not each.store or each.store in stores]
         leaders = [each for each in related if each.routers]
         self.roster = roster = newest(each.roster for each in leaders or related)
+        generation = max((each.generation for each in related), default=0)
+        self._stored_level = max(
+            (each.stored_level for each in related if each.generation == generation), default=FIRST_LEVEL
+        )
+        self.outdated = {
+            node: node_refusal(node, each.level, self._stored_level)
+            for node, each in replies.items()
+            if each.level < self._stored_level and each.phase != Phase.RUNNING
+        }
         self.states = {
             node: replies[node]
-            for node in sorted(replies, key=name_order)
+            for node in sorted(replies.keys() - self.outdated.keys(), key=name_order)
             if roster is None or not roster.refusal(replies[node].applicant)
         }
         self._records = () if roster is None else roster.nodes
@@ -215,6 +229,21 @@ class Census:
         return process.node in self.given_up
 
     # The next start.
+
+    @property
+    def level(self) -> int:
+        """The level at which these nodes start: that of their oldest release, unless an upgrade is pending.
+
+        A rolling upgrade is pending if a node has run a later release than the stored data needs. Stopping
+        all nodes and starting a new release leaves no such record, so that upgrade is final at once.
+        """
+        stored = [each.roster for each in self.states.values() if each.roster is not None]
+        latest = max(((each.epoch, each.version) for each in stored), default=None)
+        records = [x for roster in stored if (roster.epoch, roster.version) == latest for x in roster.nodes]
+        has_data = any(each.generation for each in self.states.values())
+        if has_data and any(x.level > self._stored_level for x in records if x.standing in _RETURNING):
+            return self._stored_level
+        return min(each.level for each in self.states.values())
 
     @property
     def spared(self) -> set[str]:

@@ -18,6 +18,7 @@ from crescando.composition.assembly import Assembly
 from crescando.durability.catalog import state_of
 from crescando.durability.findings import parts_of, replica_of
 from crescando.errors import CrescandoError, SpecError
+from crescando.levels import node_refusal
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client, survey
 from crescando.nodes.recovery.evidence import Evidence, Running
@@ -130,9 +131,13 @@ class _Coordinator:
         findings = Findings(position, members, state.ring, state.replication, tuple(scopes), parts)
         self._check((node for node, _ in state.ring if node in nodes), findings=findings, force=force)
         report = assess(holdings)
+        level = max(each.level for each in holdings.values())
+        for node, status in self._present.items():
+            if reason := node_refusal(node, status.level, level):
+                raise CrescandoError(reason)
         roster = renewed(self._roster, (x.record for x in self._present.values() if x.record), self._attempt)
         group = {each.node for each in router.routers} if router else set()
-        genesis = resumed_genesis(self._file.spec, roster, state, position, group)
+        genesis = resumed_genesis(self._file.spec, roster, state, position, group, level=level)
         plan = RecoveryPlan(position, genesis, tuple(holdings))
         await self._step(Phase.RECOVERED, self._present, msgspec.msgpack.encode(plan))
         await self._start(self._present)

@@ -122,6 +122,7 @@ class DiskRecovery:
     ) -> ProcessStart | None:
         """Read the old generation, and write this storage node's part of the new one."""
         poller, census = self._poller, self._census
+        directory.level = census.level
         was_interrupted = self._start and self._start == directory.marker.prepared
         if was_interrupted and not poller.state.disk_fault:
             await asyncio.to_thread(directory.commit, self._store, self._generation, self._start)
@@ -135,6 +136,7 @@ class DiskRecovery:
             recovery.position,
             census.last_routers,
             census.spared,
+            census.level,
         )
         if needed := tuple(each.node for each in genesis.initial("storage") if each.node in census.spared):
             verdict = self._permission(replace(findings, indispensable=needed))

@@ -20,11 +20,13 @@ from crescando.durability.format import State
 from crescando.durability.journal import DiskJournal
 from crescando.engine.base import Engine, FormerRows
 from crescando.errors import SpecError
+from crescando.levels import LEVEL
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.routing.batch import Message
 from crescando.routing.control import Depart, encode_message
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order
-from crescando.routing.tables import SavedState
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.tables import SavedState, TableConfig
 from crescando.spec import ClusterSpec
 from crescando.types import MessageKind, ProcessId
 
@@ -96,9 +98,9 @@ def renewed(old: Roster, present: Iterable[NodeRecord], start: str) -> Roster:
     for each in old.nodes:
         if each.node not in claims:
             standing = "absent" if each.standing == "member" else each.standing
-            roster = roster.changed(replace(each, incarnation=0, token="", standing=standing))
+            roster = roster.changed(replace(each.revoked(), standing=standing))
     for each in claims.values():
-        roster = roster.granted(replace(each, token=""), 0)
+        roster = roster.granted(each.revoked(), 0)
     for role in ("router", "storage", "super"):
         if not _members(roster, role):
             raise SpecError(f"no node of [{role}s] is left; start one, on any host")
@@ -112,6 +114,7 @@ def resumed_genesis(
     position: int,
     last_routers: Collection[str] = (),
     spared: Collection[str] = (),
+    level: int = LEVEL,
 ) -> Genesis:
     """Return the genesis of a cluster that continues from a state, given its `renewed` roster.
 
@@ -141,6 +144,8 @@ def resumed_genesis(
         )
     assembly = resume_assembly(spec, state, position, [each.node for each in storages], names, _hosts(roster))
     config = assembly.config
+    assert isinstance(config, Rubberband | TableConfig)  # No other Config can be restored.
+    config = config.at_level(level)
     for process in sorted(each for each in config.storages if each.node in spared or each in lost):
         config = config.apply(Message(process, 1, MessageKind.CONFIG, -1, (), 0, encode_message(Depart())))
     initial = {each.node for each in (*names.routers, *config.members())}

@@ -24,6 +24,7 @@ from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
+from crescando.levels import FIRST_LEVEL, level_of, release_of
 from crescando.nodes.clusterfile import NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
@@ -45,6 +46,7 @@ class StorageHolding(msgspec.Struct, frozen=True):
     state: State
     held: Scope
     arcs: tuple[tuple[KeyRange, int, bytes], ...]
+    level: int = FIRST_LEVEL
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True):
@@ -81,6 +83,7 @@ class RecoveryParticipant:
         self._holding = b""  # The encoded `StorageHolding`; empty without rows.
         self._start: ProcessStart | None = None
         self._position = -1
+        self._level = FIRST_LEVEL  # That of the cluster whose rows this node holds.
 
     def request(self, request: Recover) -> Recovering:
         """Begin a step unless one is running, and report the last one that ended."""
@@ -135,11 +138,18 @@ class RecoveryParticipant:
             for key_range in core.config.owned_arcs(core.me)
         )
         self._disk = dump(core.me, engine, position, state, core.held)
+        self._level = level_of(core.config)
         self._holding = msgspec.msgpack.encode(
-            StorageHolding(directory_of(core.me), position, state, core.held, ranges)
+            StorageHolding(directory_of(core.me), position, state, core.held, ranges, self._level)
         )
 
     async def _restore(self, attempt: str, plan: RecoveryPlan) -> None:
+        config = decode_config(plan.genesis.config)
+        if level_of(config) < self._level:
+            raise CrescandoError(
+                f"the cluster is at version {release_of(self._level)}, and the command must be too, not "
+                f"{release_of(level_of(config))}"
+            )
         for each in plan.genesis.roster.nodes:
             self._neighbours.suggest(each.node, each.address, is_current=True)
         start, me = plan.genesis.start_of(self._entry), self._entry.process
@@ -150,6 +160,6 @@ class RecoveryParticipant:
                 for node in plan.sources
             ]
             salvage, start.engine = await asyncio.to_thread(Salvage, sources), self._make_engine()
-            ranges = decode_config(plan.genesis.config).owned_arcs(me)
+            ranges = config.owned_arcs(me)
             await asyncio.to_thread(salvage.restore, me, ranges, start.engine, self._make_engine)
         self._start, self._position = start, plan.position

@@ -33,6 +33,7 @@ class Poller:
         self.roster = state.roster
         self._neighbours = neighbours
         self._began_s: float | None = None
+        self._outdated: dict[str, str] = {}
         for each in state.listed.values():
             neighbours.suggest(each.node, each.address)
 
@@ -74,7 +75,7 @@ class Poller:
     async def take_census(self, timeout_s: float = REPLY_S) -> Census:
         """Poll every node that has been named so far, and learn of further ones from the replies."""
         census = Census(await self.poll(self._neighbours.names, timeout_s=timeout_s))
-        self.roster = census.roster
+        self.roster, self._outdated = census.roster, census.outdated
         records = [] if census.roster is None else [x for x in census.roster.nodes if x.standing != "removed"]
         is_running = any(each.phase == Phase.RUNNING for each in census.states.values())
         # The copy of a whole cluster that has new addresses must not turn to the original.
@@ -94,6 +95,6 @@ class Poller:
             held = None if self.roster is None else self.roster.get(node)
             current = [x for x in self._neighbours.candidates(node) if held is None or x not in held.former]
             addresses = " or ".join(map(location_of, current))
-            reason = self.rpc.failure_of(node_of(node))
+            reason = self._outdated.get(node) or self.rpc.failure_of(node_of(node))
             described.append(f"{node} at {addresses} ({reason})" if addresses else node)
         return ", ".join(described)

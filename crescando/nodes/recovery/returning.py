@@ -16,6 +16,7 @@ from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import UnwritableError
 from crescando.durability.former_files import FormerFiles
 from crescando.durability.node_disk import NodeDisk
+from crescando.levels import level_of
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart
 from crescando.protocol.discovery import Startup
 from crescando.routing.store import StoreConfig
@@ -58,6 +59,7 @@ class Returning:
                 directory.discard_rows()
             elif space is not None and space.free_bytes < former.n_bytes + ROOM_BYTES:
                 self._make_room()
+        directory.level = level_of(self._config)
         directory.commit(leader.store, leader.generation, leader.start)
         is_kept = former.checkpoint is not None and bool(disk.names(former.checkpoint.folder))
         journal = directory.journal(start.me)

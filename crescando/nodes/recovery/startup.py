@@ -21,6 +21,7 @@ from crescando.durability.format import MARKER
 from crescando.durability.former_files import FormerFiles, read_former_files
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, SpecError
+from crescando.levels import level_of_format
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
@@ -43,7 +44,7 @@ from crescando.protocol.discovery import (
     StartupRequest,
     node_of,
 )
-from crescando.routing.roster import Applicant, Roster
+from crescando.routing.roster import Applicant, Roster, token_of
 from crescando.routing.store import decode_config
 from crescando.types import ProcessId
 
@@ -107,7 +108,7 @@ class NodeStartup:
 
     def _waiting(self) -> Startup:
         file, stored = self._file, self._neighbours.stored
-        record = replace(record_of(file, self._entry), token=os.urandom(16).hex())
+        record = replace(record_of(file, self._entry), token=token_of(os.urandom(16).hex()))
         former = None if stored.roster is None else stored.roster.get(record.node)
         state = Startup(
             Applicant(record, None if former is None else former.address, self._replaces),
@@ -131,6 +132,7 @@ class NodeStartup:
             generation=marker.generation,
             start=marker.start,
             prepared=marker.prepared,
+            stored_level=level_of_format(marker.format),
         )
 
     def reply(self, request: StartupRequest, routers: tuple[ProcessId, ...]) -> Startup:
@@ -181,6 +183,8 @@ class NodeStartup:
         while True:
             census = await poller.take_census()
             if census.roster is not None and (refusal := census.roster.refusal(poller.state.applicant)):
+                raise NodeRefusedError(refusal)
+            if refusal := census.outdated.get(self._entry.node, ""):
                 raise NodeRefusedError(refusal)
             start = None
             if census.running:

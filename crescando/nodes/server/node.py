@@ -38,6 +38,7 @@ from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.engine.parallel import SERIAL
 from crescando.errors import CrescandoError, DeadlineError, DiskError, PluginError, SpecError
+from crescando.levels import level_of
 from crescando.nodes.address_book import addresses_of
 from crescando.nodes.client_limits import changed_limits
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
@@ -151,6 +152,7 @@ class Node:
         with ExitStack() as stack:
             directory = _open_directory(file, entry, stack)
             self._directory = directory if entry.role == "storage" else None
+            self._roster_directory = None if entry.role == "storage" else directory
             disk = None if directory is None else directory.disk
             log_ends = LogEndsFile(disk if entry.role == "router" else None)
             self._neighbours = Neighbours(record_of(file, entry), RosterFile(disk), log_ends, self._restart)
@@ -312,7 +314,7 @@ class Node:
             make = partial(
                 Registrar,
                 neighbours=self._neighbours,
-                n_initial=len(genesis.initial("router")),
+                genesis=genesis,
                 probation_s=self.file.spec.healing.probation_s,
             )
             core = assembly.router(self.me, random.Random(), make, routers=routers)
@@ -515,6 +517,7 @@ class Node:
             case ShareRoster():
                 self._is_reachable.set()
                 self._neighbours.learn(request.roster)
+                self._store_level()
                 if isinstance(leader, Registrar) and (standby := leader.missing_voter(peer.node)):
                     self._change_routers(ChangeRouters(add=standby))
                 return RosterReply(self._neighbours.roster, log_end=self._log_end())
@@ -523,6 +526,17 @@ class Node:
             fault = leader.request(request)
             pump.schedule_turn()
         return RosterReply(self._neighbours.roster, fault)
+
+    def _store_level(self) -> None:
+        """Keep an earlier release out of the directory of a router or supervisor, which has no journal."""
+        core, directory = self._core, self._roster_directory
+        if directory is None:
+            return
+        with suppress(DiskError):  # The leader refuses that release anyway.
+            if isinstance(core, Router):
+                directory.raise_level(level_of(core.mseq.config))
+            elif isinstance(core, Supervisor) and core.follower.is_joined:
+                directory.raise_level(level_of(core.follower.config))
 
     def _log_end(self) -> LogEnd | None:
         core = self._core

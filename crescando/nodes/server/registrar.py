@@ -9,7 +9,9 @@ from msgspec.structs import replace
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.plugin import refusal
 from crescando.durability.catalog import directory_of, state_of
+from crescando.levels import level_of, node_refusal
 from crescando.nodes.neighbours import Neighbours
+from crescando.nodes.recovery.genesis import Genesis
 from crescando.process import Output
 from crescando.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
 from crescando.routing.base import Refusal
@@ -33,11 +35,12 @@ class Registrar(Router[StoreConfig]):
     """
 
     def __init__(
-        self, me: ProcessId, *, neighbours: Neighbours, n_initial: int, probation_s: float, **arguments: Any
+        self, me: ProcessId, *, neighbours: Neighbours, genesis: Genesis, probation_s: float, **arguments: Any
     ) -> None:
         super().__init__(me, **arguments)
+        self.mseq.roster = genesis.roster
         self._neighbours = neighbours
-        self._n_initial = n_initial  # The size of the group with which the cluster has started.
+        self._n_initial = len(genesis.initial("router"))  # The group with which the cluster has started.
         self._seen_config: StoreConfig | None = None
         self._seen_roster: Roster | None = None
         self._seen_group = -1
@@ -97,7 +100,7 @@ class Registrar(Router[StoreConfig]):
         is_same = mseq.config is self._seen_config and mseq.roster is self._seen_roster
         if not is_same or group != self._seen_group:
             self._seen_config, self._seen_roster, self._seen_group = mseq.config, mseq.roster, group
-            self._neighbours.learn(mseq.roster or self._neighbours.roster, self._new_layout())
+            self._neighbours.learn(mseq.roster, self._new_layout())
             for process, cause in mseq.config.membership.dismissals:
                 if cause != "rows" and not self._probations.has_begun(process):
                     self._probations.begin(process, now_s)
@@ -165,6 +168,8 @@ class Registrar(Router[StoreConfig]):
         held = roster.get(claimed.node)
         if held is not None and held.token == claimed.token:
             return ""
+        if reason := node_refusal(claimed.node, claimed.level, level_of(self.mseq.config)):
+            return reason
         # A delayed request must not supersede its sender's successor.
         if (request.start, request.incarnation) != (roster.start, roster.next_incarnation(claimed.node)):
             return f"another {claimed.node} has just joined"

@@ -71,7 +71,7 @@ from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier, transaction_refusal
 from crescando.roles.storage.cycles import CycleResult, CycleWork, ExplainJob
 from crescando.roles.storage.deliveries import MALFORMED, DeliveryDecoder
-from crescando.roles.storage.digests import DigestJob
+from crescando.roles.storage.digests import DigestJob, Rehearsal
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
 from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWork, SizeJob
@@ -226,6 +226,7 @@ class Storage:
         self._explains: list[ExplainJob] = []
         self._size_requests: list[SizeJob] = []
         self._digests: list[DigestJob] = []
+        self.rehearsal = Rehearsal(me)
         self._vacuums: list[VacuumJob] = []
         self._samples: list[SampleJob] = []
         self.host = ""
@@ -523,8 +524,7 @@ class Storage:
         self._out.send += [(job.client, job.reply) for job in self._samples if job.reply is not None]
         self._samples = [job for job in self._samples if job.reply is None]
         while self._digests and (report := self._digests[0].report) is not None:
-            self._digests.pop(0)
-            self._submit(report)
+            self._submit(Rehearsal.draft_of(report) if self._digests.pop(0).is_rehearsed else report)
 
     def _on_measured(self, n_bytes: int) -> None:
         is_exhausted = bool(self.memory.record(n_bytes))
@@ -855,6 +855,9 @@ class Storage:
                 job.is_superseded = True
             self._digests.append(DigestJob(self.me, self.config, at))
             self.waiting.put(self._digests[-1], at, 0)
+            self.rehearsal = Rehearsal(self.me)
+        elif report := self.rehearsal.on_config(message.sender, body, self.config.membership.comparison):
+            self._submit(report)
         if isinstance(body, Follow):
             self.waiting.put(StartFollowing(at, body), at, 0)
         for order in orders:

@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import cast
+
+from msgspec import structs
 
 from crescando.engine.base import CapabilityError, EncodedImage, Engine, Image, is_segment_engine
 from crescando.engine.row_hashes import U64, hash_columns
+from crescando.levels import LEVEL, level_of
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
+from crescando.routing.comparison import Comparison, Difference
 from crescando.routing.control import RangeDigest, ReportDigests
 from crescando.routing.store import StoreConfig
 from crescando.types import KeyRange, ProcessId
@@ -26,6 +31,7 @@ class DigestJob:
         self.report: ReportDigests | None = None
         self.is_superseded = False
         self._number, self._seed = config.membership.comparison.number, position
+        self.is_rehearsed = level_of(config) < LEVEL
         self._ranges = config.owned_arcs(me)
         self._foreign = tuple(each.id for each in config.tables if not config.stores(me, each.id))
         self._steps: Iterator[None] | None = None
@@ -65,3 +71,40 @@ class DigestJob:
         for chunk in map(image.chunk, range(image.n_chunks)):
             if chunk.n_rows and not chunk.load:
                 yield chunk.table, hash_columns(chunk.columns, self._seed)
+
+
+class Rehearsal:
+    """Keeps a difference out of the verdict while the cluster may have nodes of two releases.
+
+    A difference between releases does not show which is right, but the previous release's Config would expel
+    the minority. So each process of this release first logs a *draft* of its report, with the negated number
+    of the comparison, which every Config ignores. Once all reports or drafts are in the log, it computes the
+    verdict itself, and omits the tables that differ from its real report.
+
+    Attributes
+    ----------
+    differences : tuple of Difference
+        Those of the last comparison, for the node's status.
+    """
+
+    def __init__(self, me: ProcessId) -> None:
+        self.differences: tuple[Difference, ...] = ()
+        self._me = me
+        self._drafts: dict[ProcessId, ReportDigests] = {}
+
+    @staticmethod
+    def draft_of(report: ReportDigests) -> ReportDigests:
+        return structs.replace(report, comparison=-report.comparison)
+
+    def on_config(self, sender: ProcessId, body: object, comparison: Comparison) -> ReportDigests | None:
+        """Follow a configuration message; return this process's real report once it is due."""
+        if isinstance(body, ReportDigests) and body.comparison == -comparison.number:
+            self._drafts[sender] = body
+        if self._me not in self._drafts or not comparison.awaited <= self._drafts.keys():
+            return None
+        drafts, self._drafts = self._drafts, {}
+        reports = (*comparison.reports, *((each, drafts[each]) for each in sorted(comparison.awaited)))
+        self.differences = replace(comparison, reports=reports).decide().differences
+        own, omitted = drafts[self._me], {each.table for each in self.differences}
+        digests = tuple(each for each in own.digests if each.table not in omitted)
+        return ReportDigests(comparison.number, own.ranges, tuple(sorted({*own.foreign, *omitted})), digests)

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 
 from crescando.consensus.base import NO_BALLOT, Ballot
+from crescando.levels import VERSION
 from crescando.process import Output, earliest
 from crescando.routing.base import ExpelledEvent, MulticastEvent, ReadsEvent, StableEvent
 from crescando.routing.batch import Submission
@@ -123,7 +124,7 @@ class Application:
             self._reconnect_at_s.pop(peer, None)
             self._backoff_s.pop(peer, None)
             self._path.on_connected(peer)
-            self._out.send.append((peer, RouterHello(self._membership[0])))
+            self._out.send.append((peer, RouterHello(self._membership[0], VERSION)))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Schedule a reconnection. The next leader's welcome says where to resume."""

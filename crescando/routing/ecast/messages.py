@@ -39,6 +39,8 @@ class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The first message on a connection to a router, with the cluster epoch that the sender knows."""
 
     epoch: int = 0
+    version: str = ""
+    """That of the sender's release; version 0.7.0 and a relaying router state none."""
 
 
 class RouterWelcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):

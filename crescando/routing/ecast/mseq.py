@@ -9,6 +9,12 @@ Invariants:
 - Positions depend only on the learned batches, never on leadership, confirmations or stability (INV-5).
 - Each message is evaluated under the Config produced by all earlier messages (INV-6). A batch is therefore
   split into *runs* at every configuration message.
+- The cluster's level rises only under the roster whose processes support it.
+
+A finalization and a change of the roster compete for the roster's next version. Suppose that all processes of
+roster 7 run the new release, and a host is rolled back while `Finalize` is sent for that roster. If roster 8,
+which admits the old process, is learned first, `Finalize` is refused. Otherwise `Finalize` takes version 8
+itself, so the proposed roster is ignored, and the leader refuses the old process when it applies again.
 """
 
 from __future__ import annotations
@@ -19,9 +25,12 @@ from typing import Generic, TypeVar
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
+from crescando.levels import level_of
 from crescando.routing.base import Config, Refusal, Route, Routes, destset, route, transition
-from crescando.routing.batch import CONFIG, Submission
+from crescando.routing.batch import CONFIG, Message, Submission
+from crescando.routing.control import Finalize, decode_control
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, Position, ProcessId, position
@@ -30,6 +39,8 @@ C = TypeVar("C", bound=Config)
 
 DEPARTED_MAX = 4096
 """Number of former members whose last sequence number is retained, to answer late resubmissions."""
+
+ROSTER_CHANGED = "a node has restarted since the versions were checked"
 
 
 class MessageRun(msgspec.Struct, Generic[C], eq=False):
@@ -117,7 +128,7 @@ class MSeq(Generic[C]):
     refused : dict of ProcessId to dict of int to str
         For each sender, the refused numbers that it has not acknowledged, with the reasons.
     roster : Roster or None
-        The nodes of a networked cluster; None until its first roster has changed.
+        The nodes of a networked cluster; None in an embedded store.
     """
 
     config: C
@@ -235,6 +246,8 @@ class MSeq(Generic[C]):
             outcome = transition(before, message)
             if isinstance(outcome, Refusal):
                 target = outcome
+            elif level_of(outcome[0]) != level_of(before) and not self._claim_roster(message):
+                target = Refusal(ROSTER_CHANGED)
             else:
                 after, suspected = outcome
         if not before.is_member(sender) and not after.is_member(sender):
@@ -248,6 +261,16 @@ class MSeq(Generic[C]):
         for process in sorted(suspected):
             learned.suspected.add(process)
             self._depart(process, at)
+
+    def _claim_roster(self, message: Message) -> bool:
+        """Take the roster's next version for a finalization; return False if it names another roster."""
+        body, roster = decode_control(message.payload), self.roster
+        if roster is None or not isinstance(body, Finalize):
+            return True
+        if (body.start, body.roster_version) != (roster.start, roster.version):
+            return False
+        self.roster = replace(roster, version=roster.version + 1)
+        return True
 
     def _depart(self, process: ProcessId, at: int) -> None:
         # Keep its refusals, because the process may still ask for the outcome of its messages.

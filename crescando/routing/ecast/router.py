@@ -115,7 +115,7 @@ class Router(Generic[C]):
         """Set by a driver that measures."""
         self._critics: set[ProcessId] = set()  # The supervisors that find this leader slow.
         self.presence = LeaderPresence(self.limits.leaderless_s)
-        self._connected: dict[ProcessId, None] = {}
+        self._connected: dict[ProcessId, str] = {}  # Each with the version that it has stated.
         self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
         self._lead_ballot: Ballot | None = None  # Set while this router acts as the leader.
         self._must_reset = False  # Whether a snapshot has invalidated the leader state.
@@ -156,6 +156,15 @@ class Router(Generic[C]):
     def n_pending(self) -> int:
         """The amount of unstable work known to this router; 0 when it is quiescent."""
         return self.log.n_pending
+
+    @property
+    def client_versions(self) -> dict[ProcessId, str]:
+        """The directly connected clients, each with its `RouterHello.version`."""
+        return {
+            peer: version
+            for peer, version in self._connected.items()
+            if peer.role == "client" and peer not in self.relayed.paths
+        }
 
     # Inputs.
 
@@ -346,7 +355,7 @@ class Router(Generic[C]):
             # A survivor of an earlier epoch must not confirm or vote for the member that now has its name.
             self._out.reset.append(peer)
             return
-        self._connected[peer] = None
+        self._connected[peer] = message.version
         self.log.settled[peer] = None
         self._welcome(peer)
         self._out.send.append((peer, self._routers_message()))

@@ -10,6 +10,7 @@ open inquiry           Supervisors, about other members.
 complain               Supervisors, about storage processes and other supervisors.
 compare                Administrators' clients and supervisors; storage processes report digests.
 min replicas           Administrators' clients.
+finalize               Administrators' clients.
 drain, depart          Storage processes and supervisors, for themselves.
 create, drop, alter    Clients and supervisors.
 reconfigure            Administrators' clients and supervisors; a storage process only to give up

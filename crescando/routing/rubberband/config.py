@@ -24,6 +24,7 @@ import msgspec
 import numpy as np
 
 from crescando.errors import RemoteProtocolError, SpecError
+from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
 from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
@@ -39,6 +40,7 @@ from crescando.routing.control import (
     Denied,
     DropChange,
     DropTable,
+    Finalize,
     Follow,
     Join,
     Leave,
@@ -91,8 +93,11 @@ from crescando.scopes import common
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 
-class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/7"):
-    """The canonical encoding of a Config, with sets as sorted tuples."""
+class _FirstEncoding(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/7"):
+    """The canonical encoding of a Config at `FIRST_LEVEL`, with sets as sorted tuples.
+
+    Routers of two releases compare its digest, so neither it nor any type in it can change.
+    """
 
     clients: tuple[ProcessId, ...]
     storages: tuple[ProcessId, ...]
@@ -120,6 +125,12 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     comparison: Comparison = NO_COMPARISON
     min_replicas: int = 1
     hosts: tuple[tuple[ProcessId, str], ...] = ()
+
+
+class _EncodedConfig(_FirstEncoding, frozen=True, array_like=True, tag="rubberband/7"):
+    """The encoding at later levels. Clients of the previous release ignore the appended fields."""
+
+    cluster_level: int = FIRST_LEVEL
 
 
 # A module global is ten times faster to look up than an enum member.
@@ -182,6 +193,7 @@ class Rubberband:
     founding_replication: int = 0
     hosts: tuple[tuple[ProcessId, str], ...] = ()
     """The host of each storage process that has named one, sorted."""
+    cluster_level: int = LEVEL
     _memo: _Memo = field(init=False, compare=False, repr=False, default_factory=_Memo)
 
     @classmethod
@@ -454,36 +466,38 @@ class Rubberband:
 
     def encode(self) -> bytes:
         if self._memo.encoded is None:
-            self._memo.encoded = _ENCODER.encode(
-                _EncodedConfig(
-                    tuple(sorted(self.clients)),
-                    tuple(sorted(self.storages)),
-                    tuple(sorted(self.supers)),
-                    tuple(sorted(self.membership.votes)),
-                    self.ring.ids,
-                    self.ring.processes,
-                    self.ring.replication,
-                    self.ring.promised,
-                    msgspec.Raw(_ENCODER.encode(self.catalog)),
-                    self.layout,
-                    self.changes,
-                    self.loads,
-                    self.headroom,
-                    self.retired,
-                    self.placement,
-                    self.labels,
-                    self.ring.zones,
-                    self.ring.has_references,
-                    self.founding_replication,
-                    self.membership.inquiries,
-                    tuple(sorted(self.membership.draining)),
-                    self.membership.complaints,
-                    self.membership.dismissals,
-                    self.membership.comparison,
-                    self.membership.min_replicas,
-                    self.hosts,
-                )
+            encoded: _FirstEncoding = _EncodedConfig(
+                tuple(sorted(self.clients)),
+                tuple(sorted(self.storages)),
+                tuple(sorted(self.supers)),
+                tuple(sorted(self.membership.votes)),
+                self.ring.ids,
+                self.ring.processes,
+                self.ring.replication,
+                self.ring.promised,
+                msgspec.Raw(_ENCODER.encode(self.catalog)),
+                self.layout,
+                self.changes,
+                self.loads,
+                self.headroom,
+                self.retired,
+                self.placement,
+                self.labels,
+                self.ring.zones,
+                self.ring.has_references,
+                self.founding_replication,
+                self.membership.inquiries,
+                tuple(sorted(self.membership.draining)),
+                self.membership.complaints,
+                self.membership.dismissals,
+                self.membership.comparison,
+                self.membership.min_replicas,
+                self.hosts,
+                self.cluster_level,
             )
+            if self.cluster_level == FIRST_LEVEL:
+                encoded = narrowed(encoded, _FirstEncoding)
+            self._memo.encoded = _ENCODER.encode(encoded)
         return self._memo.encoded
 
     @classmethod
@@ -522,7 +536,12 @@ class Rubberband:
             encoded.labels,
             encoded.founding_replication,
             encoded.hosts,
+            encoded.cluster_level,
         )
+
+    def at_level(self, level: int) -> Self:
+        """Return this Config at another level."""
+        return self if level == self.cluster_level else replace(self, cluster_level=level)
 
     def digest(self) -> bytes:
         rest = replace(self, catalog=msgspec.structs.replace(self.catalog, tables=()))
@@ -616,6 +635,8 @@ class Rubberband:
         match body:
             case None | Pin() | Sync() | Votes() | Follow() | Denied() | Command() | Restore():
                 return self, frozenset()
+            case Finalize(level):
+                return self.at_level(max(level, self.cluster_level)), frozenset()
             case Join(process):
                 membership = membership.joined(process)
             case Leave(process):
