@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 SIMULATE = "{python} -m crescando.testing soak --seeds {seeds} --world"
 PYTEST = "CRESCANDO_TEST_FULL=1 {python} -m pytest -q -n 2 --timeout 0"
+UPGRADE = "{python} -m tests.releases.upgrade_run --rows {seeds}"
 
 
 class Soak(NamedTuple):
@@ -71,6 +72,14 @@ SOAKS = {
         "Run cursors beside writes and handovers, with earlier releases as oracles",
         "CRESCANDO_RELEASE_SEEDS={seeds} " + PYTEST + " tests/releases/test_programs.py",
         500,
+    ),
+    "upgrade": Soak("Upgrade three hosts under old clients; SEEDS counts rows", UPGRADE, 20_000_000),
+    "upgrade-memory": Soak("The same without a data directory", f"{UPGRADE} --in-memory", 200_000),
+    "upgrade-regions": Soak("The same with plugins/regions", f"{UPGRADE} --regions", 200_000),
+    "upgrade-mixed": Soak(
+        "Kill, move, back up and restart while the hosts run two releases",
+        "CRESCANDO_TEST_FULL=1 {python} -m pytest -q "
+        "tests/releases/test_upgrade.py tests/releases/test_upgrade_mixed.py",
     ),
     "differential": Soak("Compare every engine layout with SQLite", "{python} -m tests.engine.soak"),
     "engine": Soak("Check that memory stays flat for ten minutes", "{python} -m tests.engine.churn"),
