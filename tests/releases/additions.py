@@ -1,0 +1,24 @@
+"""What today's messages, stored types and operators have in addition to `frozen_schema.txt`.
+
+The failures of `test_schema.py` report the names to use. Both lists are emptied after a release.
+"""
+
+from tests.releases.compatibility import Addition
+
+ADDITIONS = [
+    Addition("client.LoadTicket.varying", 11, "Only new clients write it, and they need level 11."),
+    Addition("client.PartReceipt.stable_digest", 11, "Only new clients write it, and they need level 11."),
+    Addition("nodes.StorageHolding.level", 11, "An older node ignores it, and its default is that node's."),
+    Addition("protocol.NodeStatus.clients", 11, "It is only reported."),
+    Addition("protocol.NodeStatus.cluster_level", 11, "An older node runs only at the default level."),
+    Addition("protocol.NodeStatus.level", 11, "An older node ignores it, and its default is that node's."),
+    Addition("protocol.Startup.stored_level", 11, "An older node can only have stored the default level."),
+    Addition("protocol.Vitals.differences", 11, "It is only reported."),
+    Addition("routing.Finalize", 11, "It is sent once all nodes are new, and refused under another roster."),
+    Addition("routing.RouterHello.version", 11, "It is only reported."),
+    Addition("routing._EncodedConfig.cluster_level", 11, "The encoding at level 10 omits it."),
+    Addition("routing._State.cluster_level", 11, "The encoding at level 10 omits it."),
+]
+
+RENAMED = {}
+"""The new name of each type, decoder or field of an array whose encoding is unchanged, by its frozen name."""
