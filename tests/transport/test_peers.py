@@ -339,7 +339,7 @@ def tampered(site: Site, kind: FrameKind, body: bytes) -> None:
 @pytest.mark.parametrize(
     ("hello", "told"),
     [
-        (Hello(PROTOCOL + 1, "crescando", A, ROUTER, 1), "run the same crescando version"),
+        (Hello(PROTOCOL + 1, "crescando", A, ROUTER, 1), "cannot work with"),
         (Hello(PROTOCOL, "crescando", A._replace(node="../a"), ROUTER, 1), "invalid process name"),
         (Hello(PROTOCOL, "crescando", A._replace(node="a\nb"), ROUTER, 1), "invalid process name"),
         (Hello(PROTOCOL, "x" * 3000, A, ROUTER, 1), "belongs to cluster"),
@@ -381,7 +381,7 @@ def test_a_welcome_of_somebody_else_is_none(
 
     told = answered(loop, near, Site(loop, A, FileCredentials(forger.authority.issue("client/a"))))
 
-    assert matches("responded instead of|run the same crescando version", told), told
+    assert matches("responded instead of|cannot work with", told), told
     assert told.endswith("permanent")
 
 
