@@ -281,8 +281,8 @@ class PausingBackend(ReconnectingBackend):
             self._snapshot_read_s = self._loop.scheduler.now_s()
         super()._finish(waiters, done)
 
-    def _dereference(self, pin: PinReplicas) -> None:
-        super()._dereference(pin)
+    def _dereference(self, pin: PinReplicas, shape: bytes = b"") -> None:
+        super()._dereference(pin, shape)
         self._snapshots = [each for each in self._snapshots if each.n_references > 0]
 
 

@@ -18,7 +18,16 @@ from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise
 from crescando.errors import ClosedError, PluginRefusedError
 from crescando.protocol.messages import PinRequest
-from crescando.protocol.pins import HoldingRequest, PinFault, PinHeld, PinId, PinReplicas, ReleasePin
+from crescando.protocol.pins import (
+    HoldingRequest,
+    NarrowPin,
+    PinCommand,
+    PinFault,
+    PinHeld,
+    PinId,
+    PinReplicas,
+    ReleasePin,
+)
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
 from crescando.types import LoadId, ProcessId
@@ -69,10 +78,19 @@ class SnapshotRequests(OutOfBandRequests):
         self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done, is_paged=True)
         return done
 
-    def release_snapshot(self, pin: PinReplicas) -> None:
+    def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
+        """Add a reference to a pin that serves only one stream."""
+
+        def add() -> None:
+            pin.n_references += 1
+            pin.streams.append(shape)
+
+        self._loop.call_threadsafe(add)
+
+    def release_snapshot(self, pin: PinReplicas, shape: bytes = b"") -> None:
         """Drop one reference to a pin. It takes no lock, so a finalizer may call it."""
         with suppress(ClosedError):
-            self._loop.call_threadsafe(partial(self._dereference, pin))
+            self._loop.call_threadsafe(partial(self._dereference, pin, shape))
 
     def _begin(self) -> None:
         with self._loop.lock:
@@ -129,14 +147,22 @@ class SnapshotRequests(OutOfBandRequests):
         for pin in self._statement_pins:
             self._dereference(pin)
 
-    def _dereference(self, pin: PinReplicas) -> None:
+    def _dereference(self, pin: PinReplicas, shape: bytes = b"") -> None:
         pin.n_references -= 1
-        if pin in self._statement_pins:
-            self._statement_pins -= {pin}
-        if pin.n_references <= 0 and self._pump.is_running:
-            request = partial(PinRequest, question=ReleasePin(pin.id))
+        if shape:
+            pin.streams.remove(shape)
+        command: PinCommand
+        if pin.n_references <= 0:
+            command = ReleasePin(pin.id)
+            if pin in self._statement_pins:
+                self._statement_pins -= {pin}
+        elif pin.n_references == len(pin.streams):
+            command = NarrowPin(pin.id, tuple(pin.streams))
+        else:
+            return
+        if self._pump.is_running:
             for process in list(self.core.reachable):
-                self._send_to(process, request, lambda _: None)
+                self._send_to(process, partial(PinRequest, question=command), lambda _: None)
 
 
 class _Confirmation:

@@ -196,6 +196,8 @@ class PinReplicas:
         When the lease was last renewed, by the loop's clock.
     n_references : int
         The snapshots that share the pin.
+    streams : list of bytes
+        For each of those that only a stream uses, the encoded shape of its read.
     """
 
     def __init__(self, pin: PinId, lease_s: float, *, is_transactional: bool = False) -> None:
@@ -207,6 +209,7 @@ class PinReplicas:
         self.reason = "no storage process holds some of its rows"
         self.renewed_s: float | None = None
         self.n_references = 1
+        self.streams: list[bytes] = []
 
     def add(self, process: ProcessId, holding: PinHolding) -> None:
         """Record a confirmation."""
@@ -282,7 +285,14 @@ class ReleasePin(msgspec.Struct, frozen=True, array_like=True, tag="release"):
     pin: PinId
 
 
-PinCommand = HoldingRequest | FetchPinned | RenewPin | ReleasePin
+class NarrowPin(msgspec.Struct, frozen=True, array_like=True, tag="narrow"):
+    """Releases what some reads do not need of a transactional pin, because no other read will follow."""
+
+    pin: PinId
+    shapes: tuple[bytes, ...]
+
+
+PinCommand = HoldingRequest | FetchPinned | RenewPin | ReleasePin | NarrowPin
 """The requests that a storage process accepts about a pinned snapshot."""
 
 

@@ -95,6 +95,46 @@ def test_a_stream_retains_only_the_tables_and_columns_that_it_reads(sql, key):
         assert rows_of(stream) == expected
 
 
+@pytest.mark.parametrize("options", [{}, PARTITIONED], ids=["embedded", "three nodes"])
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_no_replica_retains_more_once_the_transaction_has_ended(in_transaction, options):
+    with opened(**options) as store:
+        create(store, "t")
+        create(store, "other")
+        queries = ["SELECT id FROM t WHERE n < 6", "SELECT id, x FROM t"]
+        expected = [whole(store, each) for each in queries]
+        with store.begin(isolation="serializable") as transaction:
+            streams = [(transaction if in_transaction else store).stream(each) for each in queries]
+            store.sql("UPDATE other SET n = n + 1")
+            assert transaction.sql("SELECT max(n) FROM other").rows() == [(6 if in_transaction else 7,)]
+        store.sql("UPDATE t SET note = NULL")
+        eventually(lambda: not total(store, "pinned_bytes"))
+        store.sql("UPDATE t SET x = x / 7")
+        assert total(store, "pinned_bytes") > 0
+        assert rows_of(streams.pop()) == expected.pop()
+        eventually(lambda: not total(store, "pinned_bytes"))
+        store.sql("DROP TABLE t")
+        assert rows_of(streams.pop()) == expected.pop()
+
+
+def test_a_stream_does_not_narrow_the_snapshot_of_another_transaction():
+    with opened() as store:
+        create(store, "t")
+        create(store, "other")
+        expected = [whole(store, each) for each in ("SELECT id, note FROM t", JOIN, "SELECT n FROM t")]
+        with store.begin(isolation="serializable") as witness:
+            witness.sql("SELECT count(*) FROM t")
+            with store.begin(isolation="serializable") as first:
+                join = first.stream(JOIN)
+            with store.begin(isolation="serializable") as second:
+                narrow = second.stream("SELECT n FROM t")
+            store.sql("UPDATE t SET note = NULL, n = 6 - n")
+            store.sql("DROP TABLE other")
+            assert rows_of(witness.stream("SELECT id, note FROM t")) == expected[0]
+        store.sql("UPDATE t SET x = 0")
+        assert [rows_of(join), rows_of(narrow)] == expected[1:]
+
+
 def test_a_narrow_stream_does_not_expose_an_older_snapshot_to_writes():
     with opened() as store:
         create(store, "t")
@@ -117,7 +157,7 @@ def test_a_pin_rejects_a_read_of_a_column_that_it_has_dropped():
         sent = snapshot.send([kept, dropped])
         eventually(lambda: all(each.done() for each in sent))
         assert [each.exception() is None for each in sent] == [True, False]
-        with pytest.raises(StatementError, match="only the columns of its first read"):
+        with pytest.raises(StatementError, match="only the columns of its earlier reads"):
             next(snapshot_pages.SnapshotPages(dispatcher, snapshot, dropped, 20))
 
 

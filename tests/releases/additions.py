@@ -9,6 +9,7 @@ ADDITIONS = [
     Addition("client.LoadTicket.varying", 11, "Only new clients write it, and they need level 11."),
     Addition("client.PartReceipt.stable_digest", 11, "Only new clients write it, and they need level 11."),
     Addition("nodes.StorageHolding.level", 11, "An older node ignores it, and its default is that node's."),
+    Addition("protocol.NarrowPin", 11, "Only the streams of new clients send it, and they need level 11."),
     Addition("protocol.NodeStatus.clients", 11, "It is only reported."),
     Addition("protocol.NodeStatus.cluster_level", 11, "An older node runs only at the default level."),
     Addition("protocol.NodeStatus.level", 11, "An older node ignores it, and its default is that node's."),

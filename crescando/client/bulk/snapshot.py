@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
+from crescando._threads import in_one_step
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -48,6 +49,7 @@ class Snapshot:
         """Emptied by `release`. Popping is atomic, and a finalizer must not take a lock."""
         self._shares: list[PinReplicas | None] = [pin]
         """One item for each snapshot that `shared` has related to this one. The last to pop has the pin."""
+        self._shape = b""
 
     @property
     def replicas(self) -> PinReplicas:
@@ -63,6 +65,18 @@ class Snapshot:
             return other
         other.release()
         return None
+
+    def restrict(self, shape: bytes) -> None:
+        """Declare that it will serve only the pages of one read, given its encoded shape."""
+
+        def exchange_references() -> None:
+            self._dispatcher.backend.restrict_snapshot(self._pin, shape)
+            shares, self._shares, self._shape = self._shares, [self._pin], shape
+            if shares.pop() is not None:
+                release_pin(self._dispatcher, self._pin)
+
+        if self._reference:
+            in_one_step(exchange_references)
 
     def send(self, requests: Sequence[Request]) -> list[Pending]:
         """Submit reads that are bound to `schemas`; see `submit`."""
@@ -100,7 +114,7 @@ class Snapshot:
         with suppress(IndexError):
             self._reference.pop()
             if (pin := self._shares.pop()) is not None:
-                release_pin(self._dispatcher, pin)
+                release_pin(self._dispatcher, pin, self._shape)
 
 
 def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps[Snapshot | None]:
@@ -131,8 +145,8 @@ def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps
     return None if pin is None else Snapshot(dispatcher, pin)
 
 
-def release_pin(dispatcher: Dispatcher, pin: PinReplicas) -> None:
+def release_pin(dispatcher: Dispatcher, pin: PinReplicas, shape: bytes = b"") -> None:
     """Drop a reference to a pin without waiting, even if the session has ended."""
     if not dispatcher.is_forked:
         with suppress(ClosedError, RuntimeError):  # The store has stopped, or the interpreter is exiting.
-            dispatcher.backend.release_snapshot(pin)
+            dispatcher.backend.release_snapshot(pin, shape)

@@ -75,7 +75,7 @@ class SnapshotPages:
         ]
         self._pages = _pages_of(self._readers, empty_answer(ticket, request.shape))
         self._n_processes = len({process for each in parts for process in each.owners})
-        self._is_join = isinstance(request.shape, JoinShape)
+        self._shape, self._is_join = request.shape, isinstance(request.shape, JoinShape)
         self._lock = threading.Lock()
         """Held while a page is fetched."""
         self._ahead = Spool()
@@ -119,6 +119,12 @@ class SnapshotPages:
         if self._ahead.is_closed and self._error is not None:
             raise self._error
         raise StopIteration
+
+    def restrict(self) -> None:
+        """After the first page, let storage release the tables and columns that the rest does not need."""
+        with self._lock:  # The end of the pages releases the snapshot.
+            if self._bytes_left():
+                self._snapshot.restrict(self._shape.encode())
 
     def secure(self, timeout_s: float) -> None:
         """After the first page, read the rest now if its snapshot may be lost without warning.

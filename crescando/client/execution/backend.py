@@ -375,8 +375,12 @@ class Backend(Protocol):
         """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
         ...
 
-    def release_snapshot(self, pin: PinReplicas) -> None:
-        """Release the result of `take_snapshot` or `pin_for_pages`; safe to call from a finalizer."""
+    def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
+        """Add a reference to a pin, for the pages of one read. Once only such remain, storage narrows it."""
+        ...
+
+    def release_snapshot(self, pin: PinReplicas, shape: bytes = b"") -> None:
+        """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
         ...
 
     def are_on_all_processes(self, tables: Sequence[int]) -> Future[bool]:

@@ -14,28 +14,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import Any, Protocol, cast
 
 from crescando.engine.base import Cancelled, Results, StreamingRead
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
 from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
-from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
-
-if TYPE_CHECKING:
-    from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
 
 
 class SnapshotReader(Protocol):
@@ -68,7 +65,7 @@ class ScanVersion(TableVersion):
     n_streamed = 0
     """How many of its pins are streamed."""
 
-    def __init__(self, source: ScanTable | TableSnapshot, stamp: list[int]) -> None:
+    def __init__(self, source: ScanTable | NarrowedSnapshot, stamp: list[int]) -> None:
         self.schema = (source if isinstance(source, ScanTable) else source.table).schema
         self._source, self.stamp = source, stamp
         self.reader: SnapshotReader | None = None
@@ -80,24 +77,24 @@ class ScanVersion(TableVersion):
 
     def freeze(self) -> None:
         if isinstance(self._source, ScanTable):
-            self._source = TableSnapshot(self._source, with_locators=True)
+            self._source = NarrowedSnapshot(self._source)
 
     @property
-    def snapshot(self) -> TableSnapshot:
+    def snapshot(self) -> NarrowedSnapshot:
         """The snapshot, which is taken now if the table has not changed yet."""
         self.freeze()
-        assert isinstance(self._source, TableSnapshot)
+        assert isinstance(self._source, NarrowedSnapshot)
         return self._source
 
     def array_bytes(self) -> dict[int, int]:
         """Return the bytes retained in each array and dictionary, by object id."""
         source = self._source
-        return source.array_bytes() if isinstance(source, TableSnapshot) else {}
+        return source.array_bytes() if isinstance(source, NarrowedSnapshot) else {}
 
     def close(self) -> None:
         if _stop(self.reader, self.close):
             self.reader = None
-            if isinstance(self._source, TableSnapshot):
+            if isinstance(self._source, NarrowedSnapshot):
                 self._source.close()
 
 
@@ -137,7 +134,9 @@ class ScanPin:
         self._engine, self._versions = engine, versions
         self._join_reader: SnapshotReader | None = None
         self.schemas: tuple[TableSchema, ...] = tuple([each.schema for each in versions.values()])
-        self._is_streamed = False
+        self._is_streamed = self._is_narrowed = False
+        self._joined: set[int] = set()
+        """The tables of the joins that are read in pages. Their programs refer to all columns."""
 
     def begin_streaming(self) -> None:
         """See `StreamedTables.begin_streaming`."""
@@ -179,6 +178,8 @@ class ScanPin:
 
         if shape.table not in self._versions:
             raise StatementError(f"table {shape.table} is not pinned")
+        if not self._can_read(shape):
+            raise StatementError("the pin has kept only the columns of its earlier reads")
         engine, table = self._engine, self._versions[shape.table].snapshot.table
         operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
         if isinstance(shape, JoinShape):
@@ -196,11 +197,16 @@ class ScanPin:
             raise StatementError(
                 "a join can be read in pages only with one sub-range, and without groups or LIMIT"
             )
-        begin = partial(self._reader_of_joins([shape])._begin_join, operation)
+        self._joined.update(shape.checked_tables)
+        # A reader of its own refers to no table that `narrow` may release.
+        begin = partial(self._attached(self._engine._new_reader(), [shape])._begin_join, operation)
         return JoinPinnedRead(shape, begin, self.weigh(shape.table, operation.scope)[0])
 
     def _reader_of_joins(self, shapes: Sequence[JoinShape]) -> SnapshotReader:
-        reader = self._join_reader = self._join_reader or self._engine._new_reader()
+        self._join_reader = self._join_reader or self._engine._new_reader()
+        return self._attached(self._join_reader, shapes)
+
+    def _attached(self, reader: SnapshotReader, shapes: Sequence[JoinShape]) -> SnapshotReader:
         for table in {x for each in shapes for x in each.checked_tables} & self._versions.keys():
             reader._attach(self._versions[table])
         return reader
@@ -228,6 +234,9 @@ class ScanPin:
         self, reads: Sequence[DataEntry], cancelled: Cancelled | None, *, defers: bool
     ) -> list[Results]:
         results: list[Results] = []
+        if self._is_narrowed and (others := [each for each in reads if not self._can_read(each.shape)]):
+            reads = [each for each in reads if self._can_read(each.shape)]
+            results += self._engine._new_reader().execute(others, cancelled)  # It has no tables.
         if joins := [each for each in reads if isinstance(each.shape, JoinShape)]:
             reads = [each for each in reads if not isinstance(each.shape, JoinShape)]
             reader = self._reader_of_joins([cast("JoinShape", each.shape) for each in joins])
@@ -252,6 +261,45 @@ class ScanPin:
             version.reader._attach(version)
         return version.reader
 
+    def narrow(self, shapes: Sequence[Shape]) -> bool:
+        """See `StreamedTables.narrow`. A version keeps its columns while another pin has or may get it."""
+        if self.deferred():  # Another thread may be scanning any column.
+            return False
+        return self._narrow(shapes)
+
+    def _narrow(self, shapes: Sequence[Shape]) -> bool:
+        self._is_narrowed = True
+        columns: dict[int, set[int]] = {x: set() for shape in shapes for x in _tables_of(shape)}
+        for shape in shapes:
+            for table, used in self._columns_of(shape).items():
+                columns.setdefault(table, set()).update(used)
+        self._release(None, {x: self._versions.pop(x) for x in self._versions.keys() - columns.keys()})
+        is_done, current = True, self._engine._versions.current
+        for table in self._versions.keys() - self._joined:
+            version = self._versions[table]
+            if version.n_pins > 1 or (table in current and current[table]() is version):
+                is_done = False
+                continue
+            version.snapshot.narrow(columns[table])
+            # A reader's programs have cached all columns.
+            if version.reader is not None and not version.reader.deferred():
+                version.reader = None
+        if self._join_reader is not None and not self._join_reader.deferred():
+            self._join_reader = None
+        return is_done
+
+    def _columns_of(self, shape: Shape) -> Mapping[int, Set[int]]:
+        """Return the ids of the columns that a statement reads, by table."""
+        if isinstance(shape, JoinShape):
+            return self._attached(self._engine._new_reader(), [shape])._joined_columns(shape)
+        return {shape.table: frozenset[int]().union(*map(columns_of, terms_of(shape)))}
+
+    def _can_read(self, shape: Shape) -> bool:
+        if not self._is_narrowed:
+            return True
+        used, versions = self._columns_of(shape), self._versions
+        return all(versions[x].snapshot.dropped.isdisjoint(used[x]) for x in used.keys() & versions.keys())
+
     def close(self) -> None:
         """Release the tables."""
         versions, self._versions = self._versions, {}
@@ -274,7 +322,6 @@ class PagedScanPin(ScanPin):
 
     def __init__(self, engine: PinSource, versions: dict[int, ScanVersion]) -> None:
         super().__init__(engine, versions)
-        self._is_narrowed = False
         self.begin_streaming()
 
     def read(
@@ -282,44 +329,12 @@ class PagedScanPin(ScanPin):
     ) -> StreamingRead:
         """Validate and start a read of one key range."""
         if not self._is_narrowed:
-            self._narrow(self._columns_of(shape))
-        elif not self._can_read(shape):
-            raise StatementError("the pin has kept only the columns of its first read")
+            self._narrow([shape])
         return super().read(shape, parameters, key_range, n_strips)
 
-    def _execute(
-        self, reads: Sequence[DataEntry], cancelled: Cancelled | None, *, defers: bool
-    ) -> list[Results]:
-        readable = [each for each in reads if self._can_read(each.shape)]
-        results = super()._execute(readable, cancelled, defers=defers)
-        if others := [each for each in reads if not self._can_read(each.shape)]:
-            results += self._engine._new_reader().execute(others, cancelled)  # It has no tables.
-        return results
 
-    def _snapshot(self, table: int) -> NarrowedSnapshot:
-        return cast("NarrowedSnapshot", self._versions[table].snapshot)
-
-    def _columns_of(self, shape: Shape) -> Mapping[int, Set[int]]:
-        """Return the ids of the columns that a statement reads, by table."""
-        if isinstance(shape, JoinShape):
-            return self._reader_of_joins([shape])._joined_columns(shape)
-        return {shape.table: frozenset[int]().union(*map(columns_of, terms_of(shape)))}
-
-    def _can_read(self, shape: Shape) -> bool:
-        if not self._is_narrowed:
-            return True
-        used = self._columns_of(shape)
-        return all(self._snapshot(x).dropped.isdisjoint(used[x]) for x in used.keys() & self._versions.keys())
-
-    def _narrow(self, columns: Mapping[int, Set[int]]) -> None:
-        self._is_narrowed = True
-        for table, version in self._versions.items():
-            self._snapshot(table).narrow(columns.get(table, frozenset()))
-            # A reader's programs have cached all columns.
-            if version.reader is not None and not version.reader.deferred():
-                version.reader = None
-        if self._join_reader is not None and not self._join_reader.deferred():
-            self._join_reader = None
+def _tables_of(shape: Shape) -> Iterable[int]:
+    return shape.checked_tables if isinstance(shape, JoinShape) else (shape.table,)
 
 
 def _by_table(reads: Sequence[DataEntry]) -> dict[int, list[DataEntry]]:

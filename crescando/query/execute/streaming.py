@@ -79,6 +79,7 @@ def open_stream(
             validator.record_reads(snapshot, inputs())
         if run.may_stream and not needs_all:
             pages.secure(_SECURING_SHARE * run.left_s)
+        pages.restrict()
         secure = pages.secure_cursor if run.dispatcher.home.backend.is_remote else None
         return AnswerStream(first, pages, pages.close, secure)
     except BaseException as error:

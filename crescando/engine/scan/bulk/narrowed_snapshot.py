@@ -1,4 +1,4 @@
-"""The snapshot of a table for one statement, which retains only the columns that the statement reads."""
+"""The snapshot of a pinned table, which can release the columns that no stream reads."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ class NarrowedSnapshot(TableSnapshot):
         kept = {*columns, *table.key_ids, *table.declared_ids}
         if schema.partition_key:
             kept.add(schema.column(schema.partition_key).id)
-        self.dropped = table.types.keys() - kept
-        for column in self.dropped & table.dictionaries.keys():
+        if not (dropped := table.types.keys() - kept - self.dropped):
+            return
+        self.dropped |= dropped
+        for column in dropped & table.dictionaries.keys():
             del self._live_dictionaries[column]
             table.dictionaries[column] = new_dictionary(table.types[column])
         self._segment_bytes = {}

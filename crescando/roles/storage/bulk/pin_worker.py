@@ -57,6 +57,10 @@ class StreamedTables(PinnedTables, Protocol):
         """Stop counting what it retains as stored rows. A pin from ``pin_paged`` never did."""
         ...
 
+    def narrow(self, shapes: Sequence[Shape]) -> bool:
+        """Release what some reads do not need; return False if a part of that must be repeated later."""
+        ...
+
     def retained_bytes(self) -> int:
         """Return the memory that it holds and the live tables do not use. Other pins may hold it too."""
         ...
@@ -180,6 +184,8 @@ class PinWorker:
         self._paged: set[PinId] = set()
         self._draining: dict[PinId, _Excess] = {}
         """The streamed pins whose remaining pages are to replace their snapshots."""
+        self._narrowing: dict[PinId, Sequence[Shape]] = {}
+        """The pins that have yet to release what the reads of their streams do not need."""
         self._detached: list[tuple[PinId, str]] = []
         self._reads: OrderedDict[_ReadKey, PagedRead] = OrderedDict()
         self._jobs: deque[FetchJob] = deque()
@@ -228,6 +234,15 @@ class PinWorker:
         self._taken.append((step.pin, holding))
 
     # Work after a cycle's operations.
+
+    def narrow(self, requested: Sequence[tuple[PinId, Sequence[Shape]]] = ()) -> None:
+        """Narrow the requested pins to the reads of their streams, and continue with earlier ones."""
+        for pin, shapes in requested:
+            if hasattr(type(self._pins.get(pin)), "narrow"):
+                self._narrowing[pin] = shapes
+        for pin, shapes in list(self._narrowing.items()):
+            if cast("StreamedTables", self._pins[pin]).narrow(shapes):
+                del self._narrowing[pin]
 
     def streamed_bytes(self, engine: Engine) -> int:
         """Return the memory that only streamed pins retain."""
@@ -308,6 +323,7 @@ class PinWorker:
             self._evictable.pop(pin, None)
             self._streamed.pop(pin, None)
             self._draining.pop(pin, None)
+            self._narrowing.pop(pin, None)
             self._paged.discard(pin)
             tables.close()
 
@@ -387,7 +403,9 @@ class PinWorker:
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to do or report."""
-        return not (self._jobs or self._taken or self._owed_s or self._reads or self._draining)
+        return not (
+            self._jobs or self._taken or self._owed_s or self._reads or self._draining or self._narrowing
+        )
 
     @property
     def is_behind(self) -> bool:
@@ -410,6 +428,8 @@ class PinWork:
         The estimated time of `reads`.
     limits : (int, float) or None
         The arguments of `PinWorker.limit`, if it is due.
+    narrowings : tuple
+        The argument of `PinWorker.narrow`.
     """
 
     worker: PinWorker = field(default_factory=PinWorker)
@@ -419,11 +439,13 @@ class PinWork:
     reads: Sequence[Entry] = ()
     expected_s: float = 0.0
     limits: tuple[int, float] | None = None
+    narrowings: tuple[tuple[PinId, Sequence[Shape]], ...] = ()
 
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
-        return not (self.ends or self.fetches or self.reads or self.limits) and self.worker.is_idle
+        has_requests = self.ends or self.fetches or self.reads or self.limits or self.narrowings
+        return not has_requests and self.worker.is_idle
 
     def is_brief(self) -> bool:
         """Whether the reads should take only milliseconds; call it only while the scan thread is idle."""
@@ -433,6 +455,8 @@ class PinWork:
         """Release the ended pins. This precedes the cycle's writes, which would copy rows for them."""
         for pin in self.ends:
             self.worker.end(pin)
+        if self.narrowings:
+            self.worker.narrow(self.narrowings)
 
     def execute(
         self, cancelled: Cancelled | None, *, defers: bool
@@ -465,6 +489,7 @@ class PinWork:
         worker, (clock, cpu_clock) = self.worker, clocks
         if self.is_empty:
             return _EMPTY_RESULT
+        worker.narrow()
         if self.limits is not None:
             worker.limit(engine, *self.limits)
         begin_s = 0.0 if cpu_clock is None else cpu_clock()

@@ -25,7 +25,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import JoinShape, decode_parameters
+from crescando.engine.statement.shape import JoinShape, Shape, decode_parameters
 from crescando.errors import LOAD_GONE
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
@@ -34,6 +34,7 @@ from crescando.protocol.pins import (
     STRIPS_MAX,
     FetchPinned,
     HoldingRequest,
+    NarrowPin,
     PinCommand,
     PinFault,
     PinHeld,
@@ -148,6 +149,7 @@ class PinManager:
         self._ended: OrderedDict[PinId, str] = OrderedDict()
         self._to_release: list[PinId] = []
         """The pins that the scan thread has yet to release."""
+        self._to_narrow: dict[PinId, tuple[Shape, ...]] = {}
         self._fetches: list[FetchJob] = []
         self._n_open: dict[ProcessId, int] = {}
         """The number of unanswered fetches per client."""
@@ -232,10 +234,19 @@ class PinManager:
                 self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
             case HoldingRequest():
                 self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
+            case NarrowPin():
+                self.reply(peer, message.request, self._narrow(body, state) or PinHeld(state.holding))
             case FetchPinned():
                 state.is_streamed = state.may_stream
                 self._note_read(peer, pin, now_s)
                 self._fetch(peer, message.request, body, state.holding)
+
+    def _narrow(self, request: NarrowPin, state: _Pin) -> PinFault | None:
+        shapes = tuple(each.shape for each in map(self._shape_of, request.shapes) if each is not None)
+        if not (state.may_stream and 0 < len(shapes) == len(request.shapes)):
+            return PinFault("invalid", "the pin cannot be narrowed to those reads")
+        self._to_narrow[request.pin] = shapes
+        return None
 
     def position_for(self, pin: PinId, reads: Delivery, now_s: float) -> int | PinFault:
         """Renew a pin's lease for ordinary reads and return its log position, or why they are refused."""
@@ -386,7 +397,7 @@ class PinManager:
     @property
     def has_work(self) -> bool:
         """Whether the pins need a cycle."""
-        return self.has_slow_work or bool(self._to_release)
+        return self.has_slow_work or bool(self._to_release or self._to_narrow)
 
     @property
     def has_slow_work(self) -> bool:
@@ -411,7 +422,10 @@ class PinManager:
             limits, self._measure_at_s = (self._limits.pinned_bytes, total_max), inf
         fetches, self._fetches = tuple(self._fetches), []
         ends, self._to_release = tuple(self._to_release), []
-        return PinWork(self._worker, ends, fetches, self._limits.pinned_s, limits=limits)
+        work = PinWork(self._worker, ends, fetches, self._limits.pinned_s, limits=limits)
+        if self._to_narrow:
+            work.narrowings, self._to_narrow = tuple(self._to_narrow.items()), {}
+        return work
 
     def on_executed(self, result: PinResult, pinned_bytes: int | None, now_s: float) -> None:
         """Process a cycle's results. `pinned_bytes` is that of `CycleResult`."""
