@@ -1,11 +1,14 @@
 """Record the log of a simulated cluster whose sessions use every kind of write, and whose members change."""
 
 import random
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from unittest.mock import patch
 
+import numpy as np
+
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine.scan.engine import ScanEngine
 from crescando.protocol.loads import ChunkData
@@ -76,7 +79,7 @@ def record_sessions(seed, *, is_ring):
     log, rng = Log(world.assembly.config.encode()), random.Random(seed)
     with client_clock(world.time), _keeping_chunks(log), workload.small_limits(), ExitStack() as stack:
         backend = SimulatedBackend(world, "c1")
-        stack.enter_context(_simulated_workers(backend.loop))
+        stack.enter_context(_repeatable_sessions(backend))
         session = backend.session(lambda _: None, LIMIT_S, dialect="postgres")
         for phase in workload.PHASES:
             call = backend.loop.run_blocking(partial(phase, session, rng))
@@ -126,8 +129,10 @@ def _keeping_chunks(log):
     return patch.object(Storage, "on_message", on_message)
 
 
-def _simulated_workers(loop):
-    """Run a session's workers, such as DuckDB's, in virtual time, which would otherwise outrun them."""
+@contextmanager
+def _repeatable_sessions(backend):
+    """Run the threads of sessions in virtual time, which would outrun them, and seed their random keys."""
+    rng, make_generator = backend.rng, np.random.default_rng
 
     def work(future, function):
         if future.set_running_or_notify_cancel():
@@ -136,7 +141,14 @@ def _simulated_workers(loop):
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 future.set_exception(error)
 
-    return patch.object(WorkerPool, "submit", lambda _, *task: loop.run_blocking(partial(work, *task)))
+    with (
+        patch.object(WorkerPool, "submit", lambda _, *task: backend.loop.run_blocking(partial(work, *task))),
+        patch.object(Dispatcher, "spawn", backend._spawn),
+        patch("numpy.random.default_rng", lambda *seed: make_generator(*seed or [rng.getrandbits(64)])),
+        patch("secrets.randbits", rng.getrandbits),
+        patch("os.urandom", rng.randbytes),
+    ):
+        yield
 
 
 def _run_until(world, condition):
@@ -217,6 +229,7 @@ def _append_rare_messages(writer):
         copies = make_plan(writer.config.ring, change).copies
         number = writer.configure(client, control.Reconfigure(change, copies, writer.config.layout))
         writer.configure(client, control.DropChange(control.MessageId(client, number), "cancelled"))
+    writer.configure(client, control.Leave(client))
 
 
 def _append_random_messages(writer, rng, n=120):

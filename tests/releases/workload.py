@@ -46,7 +46,7 @@ BEGIN; UPDATE items SET n = {n}; UPDATE items SET x = n WHERE id > 9; SELECT sum
 BEGIN; INSERT INTO items (id) SELECT id + 2000 FROM items; DELETE FROM items WHERE id > 2030; COMMIT
 BEGIN; CREATE TABLE drafted (id int PRIMARY KEY, s text); INSERT INTO drafted VALUES (1, '{word}'); COMMIT
 BEGIN; ALTER TABLE drafted ADD n int DEFAULT {n}; UPDATE drafted SET n = n + 1; COMMIT
-BEGIN; CREATE INDEX ON drafted (n); DELETE FROM items WHERE id = {id}; COMMIT
+BEGIN; CREATE INDEX ON drafted (n); INSERT INTO items (id) VALUES (4000); COMMIT
 BEGIN; DROP TABLE drafted; ROLLBACK
 UPDATE items SET n = other.id FROM items other WHERE other.id = items.id + 1
 ALTER TABLE items ALTER n TYPE numeric(18,1); ALTER TABLE items ALTER n TYPE bigint
