@@ -1084,6 +1084,9 @@ class SessionRefusedError(TransportError):
     is_plugin_mismatch = False
     """Whether the two sides have selected different plug-ins."""
 
+    is_version_mismatch = False
+    """Whether the cluster's version does not suit this client."""
+
     def __init__(self, peer: str, reason: str, is_permanent: bool) -> None:
         super().__init__(peer, reason, is_permanent)
         self.peer = peer

@@ -97,7 +97,9 @@ class Locator:
     def check_level(self) -> None:
         """Raise `SessionRefusedError` if the last search has found a cluster of an unsuitable version."""
         if self._level_refusal:
-            raise SessionRefusedError("the cluster", self._level_refusal, True)
+            error = SessionRefusedError("the store", self._level_refusal, True)
+            error.is_version_mismatch = True
+            raise error
 
     async def refresh(self) -> bool:
         """Fetch the description and the addresses; return whether a router has responded."""

@@ -31,6 +31,7 @@ from crescando.errors import (
     CrescandoError,
     DeadlineError,
     DiskError,
+    SessionRefusedError,
     SpecError,
     TransportError,
 )
@@ -149,6 +150,8 @@ class Participant:
                 try:
                     return SharedCluster(self, self._attachment.url)
                 except (CredentialsError, DeadlineError, TransportError) as error:  # It is busy, or has died.
+                    if isinstance(error, SessionRefusedError) and error.is_version_mismatch:
+                        raise
                     cause = error
                     self._detach()
             time.sleep(2 * POLL_S)

@@ -117,6 +117,20 @@ def test_no_replica_retains_more_once_the_transaction_has_ended(in_transaction, 
         assert rows_of(streams.pop()) == expected.pop()
 
 
+def test_the_streams_of_two_transactions_narrow_the_version_that_they_share():
+    with opened() as store:
+        create(store, "t")
+        queries, streams = ["SELECT n FROM t", "SELECT x FROM t"], []
+        expected = [whole(store, each) for each in queries]
+        for query in queries:
+            with store.begin(isolation="serializable") as transaction:
+                streams.append(transaction.stream(query))
+        store.sql("UPDATE t SET note = NULL")
+        eventually(lambda: not total(store, "pinned_bytes"))
+        store.sql("UPDATE t SET n = 6 - n, x = 0")
+        assert list(map(rows_of, streams)) == expected
+
+
 def test_a_stream_does_not_narrow_the_snapshot_of_another_transaction():
     with opened() as store:
         create(store, "t")

@@ -69,6 +69,8 @@ class ScanVersion(TableVersion):
         self.schema = (source if isinstance(source, ScanTable) else source.table).schema
         self._source, self.stamp = source, stamp
         self.reader: SnapshotReader | None = None
+        self.needed: dict[int, Set[int]] = {}
+        """The columns that each of its narrowed pins reads, by the pin's object id."""
 
     @property
     def is_streamed(self) -> bool:
@@ -198,6 +200,8 @@ class ScanPin:
                 "a join can be read in pages only with one sub-range, and without groups or LIMIT"
             )
         self._joined.update(shape.checked_tables)
+        for table in self._joined & self._versions.keys():
+            self._versions[table].needed.pop(id(self), None)
         # A reader of its own refers to no table that `narrow` may release.
         begin = partial(self._attached(self._engine._new_reader(), [shape])._begin_join, operation)
         return JoinPinnedRead(shape, begin, self.weigh(shape.table, operation.scope)[0])
@@ -262,7 +266,7 @@ class ScanPin:
         return version.reader
 
     def narrow(self, shapes: Sequence[Shape]) -> bool:
-        """See `StreamedTables.narrow`. A version keeps its columns while another pin has or may get it."""
+        """See `StreamedTables.narrow`. A version keeps its columns while another pin needs or may get it."""
         if self.deferred():  # Another thread may be scanning any column.
             return False
         return self._narrow(shapes)
@@ -277,10 +281,11 @@ class ScanPin:
         is_done, current = True, self._engine._versions.current
         for table in self._versions.keys() - self._joined:
             version = self._versions[table]
-            if version.n_pins > 1 or (table in current and current[table]() is version):
+            version.needed[id(self)] = columns[table]
+            if len(version.needed) < version.n_pins or (table in current and current[table]() is version):
                 is_done = False
                 continue
-            version.snapshot.narrow(columns[table])
+            version.snapshot.narrow(set[int]().union(*version.needed.values()))
             # A reader's programs have cached all columns.
             if version.reader is not None and not version.reader.deferred():
                 version.reader = None
@@ -311,6 +316,7 @@ class ScanPin:
         if _stop(reader, partial(self._release, reader, versions)):
             for table, version in versions.items():
                 version.n_streamed -= self._is_streamed
+                version.needed.pop(id(self), None)
                 self._engine._versions.release(table, version)
 
 

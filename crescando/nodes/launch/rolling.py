@@ -130,8 +130,7 @@ class RollingRestart:
             if node.entry in group and node.described and self.version not in ("", node.described.version):
                 raise SpecError(
                     f"{node.entry.node} on {node.entry.host} has restarted, but runs crescando "
-                    f"{node.described.version} instead of {self.version}; install that version where its "
-                    "service starts it, and repeat the command"
+                    f"{node.described.version} instead of {self.version}; point its service at that version"
                 )
 
     def _group_of(self, entry: NodeEntry, health: Health) -> tuple[NodeEntry, ...]:

@@ -38,9 +38,13 @@ def upgrade_nodes(rolling: RollingRestart, *, starts_nodes: bool) -> None:
         return
     try:
         replace(rolling, version=VERSION).run(outdated)
-    except PluginError as error:
-        instead = "stop all hosts and start the new version" if rolling.file.data_dir else "restore a backup"
-        raise PluginError(f"{error}; to upgrade this cluster, {instead}") from error
+    except SpecError as error:
+        if not isinstance(error, PluginError) and len(rolling.file.hosts) > 1:
+            raise
+        # The launcher of a single host starts its nodes from its own installation.
+        stop = "run 'crescando down', and then 'crescando up -d' of the new version"
+        backup = "" if rolling.file.data_dir else "; the rows survive that only in a backup"
+        raise type(error)(f"{error}. To upgrade with a stop instead, {stop}{backup}") from error
 
 
 def _refuse_later_release(health: Health) -> None:

@@ -403,9 +403,7 @@ class PinWorker:
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to do or report."""
-        return not (
-            self._jobs or self._taken or self._owed_s or self._reads or self._draining or self._narrowing
-        )
+        return not (self._jobs or self._taken or self._owed_s or self._reads or self._draining)
 
     @property
     def is_behind(self) -> bool:
@@ -489,8 +487,8 @@ class PinWork:
         worker, (clock, cpu_clock) = self.worker, clocks
         if self.is_empty:
             return _EMPTY_RESULT
-        worker.narrow()
         if self.limits is not None:
+            worker.narrow()
             worker.limit(engine, *self.limits)
         begin_s = 0.0 if cpu_clock is None else cpu_clock()
         results, scans = self.execute(cancelled, defers=defers)
