@@ -1,5 +1,6 @@
 """Upgrades of whole nodes in the simulator, and planted bugs that its checks must find."""
 
+import dataclasses
 import json
 
 import pytest
@@ -116,6 +117,36 @@ def test_a_finalized_cluster_starts_without_an_old_node(site):
     assert "u2 runs crescando 0.7.0, but the cluster's upgrade to 0.8" in census.outdated["u2"]
     assert site.until(site.read, 60)
     assert site.level == LEVEL
+
+
+@pytest.fixture
+def founders():
+    """The machines of a cluster without a data directory, of which s1 has the previous release."""
+    site = UpgradedSite(0)
+    site.old = {"s1"}
+    for machine in site.machines.values():
+        machine.file, machine.founds = dataclasses.replace(site.file, data_dir=None), True
+    with site.network.simulating(), site.two_releases():
+        yield site
+        site.power_off()
+
+
+def test_a_founder_refuses_another_release(founders):
+    new = founders.machines["s2"]
+    founders.machines["s1"].boot()
+    new.boot()
+    assert founders.until(lambda: new.is_refused, 5)
+    assert "s1 runs crescando 0.7.0, and s2 0.8" in new.exits[0]
+
+
+def test_a_late_founder_of_the_previous_release_is_refused(founders):
+    late = founders.machines["s1"]
+    for machine in founders.machines.values():
+        if machine is not late:
+            machine.boot()
+    assert founders.until(founders.leader, 60)
+    late.boot()
+    assert founders.until(lambda: "is final" in late.node.readiness(), 10)
 
 
 def test_finalization_names_old_and_silent_nodes(site):

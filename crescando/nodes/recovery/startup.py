@@ -21,7 +21,7 @@ from crescando.durability.format import MARKER
 from crescando.durability.former_files import FormerFiles, read_former_files
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, SpecError
-from crescando.levels import level_of_format
+from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, level_of_format, release_of
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
@@ -44,7 +44,7 @@ from crescando.protocol.discovery import (
     StartupRequest,
     node_of,
 )
-from crescando.routing.roster import Applicant, Roster, token_of
+from crescando.routing.roster import Applicant, NodeRecord, Roster, token_of
 from crescando.routing.store import decode_config
 from crescando.types import ProcessId
 
@@ -100,6 +100,8 @@ class NodeStartup:
         self._absent_since_s: float | None = None
         self._n_disk_checks = 0
         self._boot = os.urandom(16).hex()
+        self._first_level = FIRST_LEVEL  # The level with which the running cluster has started.
+        self._other_release: NodeRecord | None = None  # A node of another release that has polled this one.
         self._refusal: Verdict | None = None
         self._refused: set[str] = set()  # The storage nodes that exit because of it.
         self.obstacle: tuple[str, str] | None = None
@@ -139,10 +141,25 @@ class NodeStartup:
         """Answer a poll. `routers` is the router group if this node leads it."""
         state = self.poller.state
         if state.phase == Phase.RUNNING:
-            neighbours = self._neighbours
-            return replace(state, roster=neighbours.roster, layout=neighbours.stored.layout, routers=routers)
+            roster = self._roster_for(request.applicant.record)
+            return replace(state, roster=roster, layout=self._neighbours.stored.layout, routers=routers)
+        if request.applicant.record.level != LEVEL:
+            self._other_release = request.applicant.record
         self.poller.on_request(request.applicant)
         return state
+
+    def _roster_for(self, applicant: NodeRecord) -> Roster | None:
+        """Return the roster. A founder that is too old finds itself absent, so it must ask the leader."""
+        roster = self._neighbours.roster
+        held = None if roster is None else roster.get(applicant.node)
+        if (
+            roster is None
+            or held is None
+            or held.standing != "member"
+            or applicant.level >= self._first_level
+        ):
+            return roster
+        return replace(roster.changed(replace(held, standing="absent")), version=roster.version)
 
     def read_file(self, peer: ProcessId, request: ReadFile) -> FileContent:
         """Let the other storage nodes of a recovery read this node's files."""
@@ -155,6 +172,7 @@ class NodeStartup:
     def begin(self, start: ProcessStart) -> None:
         """Report this node as running from now on."""
         self._neighbours.begin(start.roster)
+        self._first_level = level_of(decode_config(start.genesis.config))
         genesis = msgspec.msgpack.encode(start.genesis)
         self.poller.state = replace(self.poller.state, phase=Phase.RUNNING, genesis=genesis, overdue=())
         self.obstacle = None
@@ -175,6 +193,13 @@ class NodeStartup:
             return None
         if census.disagreement:
             raise SpecError(f"{census.disagreement}; found the cluster with equal files")
+        # Each founder computes the first Config itself, at its own level.
+        others = (each.applicant.record for each in census.states.values() if each.level != LEVEL)
+        if other := next(others, self._other_release):
+            raise NodeRefusedError(
+                f"{other.node} runs crescando {release_of(other.level)}, and {self._entry.node} {VERSION}; "
+                "found the cluster with one version on all nodes, or omit --found to join a running one"
+            )
         return founding_genesis(self._file).start_of(self._entry)
 
     async def run(self) -> ProcessStart:

@@ -223,7 +223,7 @@ class Machine:
         self.network, self.file, self.name, self.disk = network, file, name, disk or SimulatedDisk()
         self.address = file.entry(name).host, file.entry(name).port
         self.node = self.restart_at_s = None
-        self.exits, self.is_refused = [], False
+        self.exits, self.is_refused, self.founds = [], False, False
 
     @property
     def speed(self):
@@ -256,7 +256,7 @@ class Machine:
 
         async def start():
             await node._listen()
-            await node._launch()
+            await node._launch(founds=self.founds)
 
         self._starting = self.loop.create_task(start())
 

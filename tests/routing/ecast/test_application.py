@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from crescando.consensus.base import Ballot
+from crescando.levels import VERSION
 from crescando.process import Output
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.batch import Delivery, Submission
@@ -86,7 +87,7 @@ def test_sessions_with_all_routers_are_asked_for_and_begin_with_hello() -> None:
 
     app.on_connected(R2, 0.0)
 
-    assert app.flush(0.0).send == [(R2, RouterHello())]
+    assert app.flush(0.0).send == [(R2, RouterHello(0, VERSION))]
 
 
 @pytest.mark.parametrize("wrong", [of(write(2)), of(write(1, sender=S0))])

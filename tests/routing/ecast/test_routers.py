@@ -5,6 +5,7 @@ from __future__ import annotations
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
+from crescando.levels import VERSION
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.messages import Pulse, RouterHello, Routers, RouterWelcome
 from crescando.routing.ecast.peers import NOTIFY_S
@@ -166,7 +167,7 @@ def test_a_later_epoch_begins_its_list_anew() -> None:
     app.on_connected(R2, 0.0)
 
     assert app.routers == (R2,)
-    assert (R2, RouterHello(1)) in app.flush(0.0).send
+    assert (R2, RouterHello(1, VERSION)) in app.flush(0.0).send
 
 
 def test_a_router_of_an_epoch_that_is_over_welcomes_nobody_who_knows() -> None:
@@ -207,7 +208,7 @@ def test_one_that_is_called_on_says_hello_to_a_router_it_never_heard_of() -> Non
 
     app.on_connected(R3, 0.0)
 
-    assert app.flush(0.0).send == [(R3, RouterHello(0))]
+    assert app.flush(0.0).send == [(R3, RouterHello(0, VERSION))]
 
 
 def test_a_leader_calls_on_former_members_one_after_the_other() -> None:
