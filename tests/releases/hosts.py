@@ -41,11 +41,16 @@ class CommandError(AssertionError):
 
 @contextmanager
 def running_hosts(folder, old, new, **options):
-    """Start a cluster on the old release. On exit, kill it; after a failure, also print its logs."""
+    """Start a cluster on the old release. On exit, kill it; after a failure, also print its logs.
+
+    A router whose Config differs from the others' stops and is started again, which clients may not notice.
+    The logs are therefore checked for it.
+    """
     hosts = Hosts(folder, old, new, **options)
     try:
         hosts.found()
         yield hosts
+        assert not hosts.divergences(), "\n".join(hosts.divergences())
     except BaseException:
         for address in ADDRESSES:
             print(f"=== {address}", *hosts.log(address).splitlines()[-60:], sep="\n", file=sys.stderr)
@@ -180,24 +185,25 @@ class Hosts:
         if any(statuses):
             raise CommandError("a host did not start")
 
-    def refusals(self, address, installation):
-        """Start a host that must be refused, and return the reason for which each of its nodes exits."""
-        reasons = {}
+    def start_refused(self, address, installation, reason):
+        """Start a host, until each of its nodes has reported a reason that matches a regular expression."""
+        output = ""
+
+        def is_refused():
+            return len(re.findall(reason, output)) >= NODES_PER_HOST
+
         command = _crescando(installation, "up", "--timeout", self.timeout_s)
         streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         with subprocess.Popen(command, cwd=self.folder_of(address), **streams) as launcher:
             try:
-                for line in launcher.stdout:
-                    assert "takes part" not in line, line
-                    if found := re.match(r"(\w+) exited: (.*)", line):
-                        reasons[found[1]] = found[2]
-                    if len(reasons) == NODES_PER_HOST:
-                        break
+                while not is_refused() and (line := launcher.stdout.readline()):
+                    output += line
+                    assert "takes part" not in line, output
             finally:
                 launcher.terminate()
                 launcher.communicate()
-        assert len(reasons) == NODES_PER_HOST, reasons
-        return list(reasons.values())
+        print(output)
+        assert is_refused(), output
 
     def stop(self, *addresses):
         """Stop some hosts, or all, together with ``crescando down``."""
@@ -262,6 +268,11 @@ class Hosts:
         """Return the output of all launchers and nodes that a host has had."""
         paths = [self.folder_of(address) / x for x in (hosts_restart.HISTORY, hosts_restart.LAUNCHER_LOG)]
         return "".join(path.read_text(errors="replace") for path in paths if path.exists())
+
+    def divergences(self):
+        """Return the reports of routers whose state has differed from the majority's."""
+        lines = [line for address in ADDRESSES for line in self.log(address).splitlines()]
+        return [line for line in lines if "differs from the majority" in line]
 
     def events(self):
         """Return the operator's commands and the stops and starts of hosts, in the order of their times."""

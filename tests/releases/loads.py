@@ -86,8 +86,12 @@ class ScriptedLoad:
         return [each for each in self.operations() if each.error]
 
     def failures_outside(self, started, ended):
-        """Return the failed operations that did not overlap an outage of the whole cluster."""
-        return [each for each in self.failures() if each.ended < started or each.started > ended]
+        """Return the failed operations that an outage of the whole cluster does not explain."""
+        return [
+            each
+            for each in self.failures()
+            if each.ended < started or each.started > ended or each.error.startswith("AssertionError")
+        ]
 
     def _numbers(self, kind):
         """Return the operations of a kind that were acknowledged, and those whose outcome is open."""

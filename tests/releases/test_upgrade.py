@@ -7,8 +7,9 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
+from tests.nodes.clusters import until
 from tests.releases.checkouts import TODAY
-from tests.releases.hosts import ADDRESSES, NEW_FORMAT, OLD_FORMAT, CommandError, running_hosts
+from tests.releases.hosts import ADDRESSES, NEW_FORMAT, OLD_FORMAT, running_hosts
 from tests.releases.hosts_installations import PREVIOUS, check_imports, checked_out
 from tests.releases.loads import PythonLoad
 from tests.releases.upgrade_plants import with_appended_field
@@ -72,6 +73,7 @@ def test_upgrade_under_a_client_of_the_previous_release(tmp_path, old, new):
         load.finish()
         assert not load.failures_outside(outage_started, outage_ended)
         load.check_writes(new)
+        check_lost_write_is_found(hosts, load)
 
 
 def check_upgrade_is_pending(hosts):
@@ -95,18 +97,31 @@ def check_old_host_is_refused(hosts, address):
     """Each of its nodes reports the newer disk format, and none changes a file."""
     hosts.stop(address)
     before = hosts.stored_files(address)
-    for reason in hosts.refusals(address, hosts.old):
-        assert f"format {NEW_FORMAT}" in reason
+    hosts.start_refused(address, hosts.old, f"exited: .*format {NEW_FORMAT}")
     assert hosts.stored_files(address) == before
+
+
+def check_lost_write_is_found(hosts, load):
+    with crescando.connect(hosts.url, tls=hosts.certificate) as store:
+        store.sql("DELETE FROM orders WHERE number = 0")
+    with pytest.raises(AssertionError, match="lost by insert"):
+        load.check_writes(hosts.new)
 
 
 @full_only
 def test_upgrade_fails_with_a_field_appended_to_the_old_config(tmp_path, old, new):
     faulty = with_appended_field(new, tmp_path / "faulty")
-    with running_hosts(tmp_path, old, faulty, timeout_s=30) as hosts, PythonLoad(hosts) as load:
-        with pytest.raises(CommandError, match="stopped at"):
-            hosts.upgrade()
-        assert any("digest" in hosts.log(address) for address in ADDRESSES)
+
+    def upgrade():
+        with (
+            running_hosts(tmp_path, old, faulty) as hosts,
+            PythonLoad(hosts),
+            hosts.spawned(faulty, "upgrade", *hosts.restart_options(faulty)),
+        ):
+            until(hosts.divergences, "a new router has stopped itself")
+
+    with pytest.raises(AssertionError, match="differs from the majority"):
+        upgrade()
 
 
 def test_appended_field_changes_the_digest_that_routers_compare(tmp_path, old, new):

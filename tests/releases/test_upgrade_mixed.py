@@ -246,8 +246,6 @@ def test_old_host_without_files_is_refused_after_finalization(tmp_path, releases
         hosts.upgrade()
         hosts.finalize()
         hosts.stop(ADDRESSES[0])
-        for reason in hosts.refusals(ADDRESSES[0], hosts.old):
-            assert hosts.old.version in reason
-            assert hosts.new.version in reason
+        hosts.start_refused(ADDRESSES[0], hosts.old, f"{hosts.old.version}.*{hosts.new.version}.*install")
         hosts.start({ADDRESSES[0]: hosts.new})
     assert not load.failures()

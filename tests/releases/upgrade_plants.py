@@ -15,6 +15,7 @@ WRONG_ROW_ON_SIGNAL = """
 def _plant(*_):
     import gc, pathlib
 
+    gc.unfreeze()  # Frozen objects are not listed.
     for engine in [each for each in gc.get_objects() if type(each) is ScanEngine]:
         for table in engine.tables_to_change().values():
             if table.schema.name == "planted":
