@@ -82,7 +82,7 @@ def _finalize(args: argparse.Namespace) -> int:
             try:
                 store.cluster._finalize(order)
             except RefusedError as error:
-                raise SpecError(f"the upgrade was not finalized: {error}; repeat the command") from error
+                raise SpecError(f"the upgrade was not finalized: {error}") from error
         wait_for(lambda: fetch_health(file, credentials), SPREAD_S, _lagging_router)
     if args.json:
         print(json.dumps({"version": VERSION, "is_final": True}))

@@ -395,15 +395,15 @@ def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
         yield CheckResult(
             "versions", "good", f"all {len(responding)} responding nodes run crescando {VERSION}"
         )
-    else:
-        for node in responding:
-            if node.described is not None and node.described.version != VERSION:
-                yield CheckResult(
-                    "versions",
-                    "warning",
-                    f"{node.entry.node} runs crescando {node.described.version}, but this host has {VERSION}",
-                    "run 'crescando upgrade' with the later version; see the upgrade guide",
-                )
+    for version, names in versions.nodes.items():
+        if version != VERSION:
+            yield CheckResult(
+                "versions",
+                "warning",
+                f"{', '.join(names)} {'runs' if len(names) == 1 else 'run'} crescando {version}, but this "
+                f"host has {VERSION}",
+                "run the same version on every node; see the upgrade guide",
+            )
     for version, names in versions.clients.items():
         yield CheckResult("versions", "good", f"clients of crescando {version}: {', '.join(names)}")
     skewed = [node for node in responding if abs(node.skew_s) > SKEW_MAX_S]

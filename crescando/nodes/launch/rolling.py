@@ -112,7 +112,7 @@ class RollingRestart:
                     self._check(entry, health)
                 if self.by_host:
                     _check_host(group, health)
-            group = remaining.pop(0)
+            group, before = remaining.pop(0), health
             try:
                 health = self._restart(group, health)
             except DeadlineError as error:
@@ -121,16 +121,31 @@ class RollingRestart:
                 raise DeadlineError(
                     f"the rolling restart stopped at {name}: {error}; nodes remaining: {rest}"
                 ) from error
-            self._check_version(group, health)
+            if self.version:
+                self._check_version(group, health)
+                self._check_routers_stayed(group, before, health)
             for entry in group:
                 self.report(_processes(health)[entry])
 
     def _check_version(self, group: Sequence[NodeEntry], health: Health) -> None:
         for node in health.nodes:
-            if node.entry in group and node.described and self.version not in ("", node.described.version):
+            if node.entry in group and node.described and node.described.version != self.version:
                 raise SpecError(
                     f"{node.entry.node} on {node.entry.host} has restarted, but runs crescando "
                     f"{node.described.version} instead of {self.version}; point its service at that version"
+                )
+
+    def _check_routers_stayed(self, group: Sequence[NodeEntry], before: Health, after: Health) -> None:
+        """Stop at a new router that ends by itself, as after diverging. A second would cost the majority."""
+        earlier = _processes(before)
+        for node in after.nodes:
+            entry, is_new = node.entry, node.described is not None and node.described.version == self.version
+            if entry.role != "router" or not is_new or node.host is None or entry not in earlier:
+                continue
+            if node.host.process.incarnation > earlier[entry].incarnation + (entry in group):
+                raise SpecError(
+                    f"the rolling restart stopped at {entry.host}: {entry.node} has ended unexpectedly on "
+                    f"crescando {self.version}; read its log, and roll that host back if this repeats"
                 )
 
     def _group_of(self, entry: NodeEntry, health: Health) -> tuple[NodeEntry, ...]:

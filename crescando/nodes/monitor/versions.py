@@ -56,8 +56,9 @@ class Versions:
             yield Problem(
                 "mixed_versions",
                 f"the nodes run different versions: {_listed(self.nodes)}",
-                "complete the upgrade with the newer version: crescando upgrade"
-                + ("; then: crescando upgrade finalize" if self.is_pending else ""),
+                "with the newer version, run 'crescando upgrade', and then 'crescando upgrade finalize'"
+                if self.is_pending
+                else "restart the other nodes on the newest of these versions",
             )
         elif self.is_pending and self.level is not None:
             yield Problem(

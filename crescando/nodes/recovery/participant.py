@@ -147,8 +147,8 @@ class RecoveryParticipant:
         config = decode_config(plan.genesis.config)
         if level_of(config) < self._level:
             raise CrescandoError(
-                f"the cluster is at version {release_of(self._level)}, and the command must be too, not "
-                f"{release_of(level_of(config))}"
+                f"the cluster is at version {release_of(self._level)}, so it needs the command of that "
+                f"version instead of {release_of(level_of(config))}"
             )
         for each in plan.genesis.roster.nodes:
             self._neighbours.suggest(each.node, each.address, is_current=True)

@@ -40,7 +40,7 @@ C = TypeVar("C", bound=Config)
 DEPARTED_MAX = 4096
 """Number of former members whose last sequence number is retained, to answer late resubmissions."""
 
-ROSTER_CHANGED = "a node has restarted since the versions were checked"
+ROSTER_CHANGED = "a node has restarted since the versions were checked; repeat the command"
 
 
 class MessageRun(msgspec.Struct, Generic[C], eq=False):

@@ -22,6 +22,7 @@ from typing import Any, Generic, TypeVar
 
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
+from crescando.levels import LEVEL, VERSION, level_of
 from crescando.process import Output, Usage, earliest
 from crescando.routing.base import Config
 from crescando.routing.batch import Submission, submission_error
@@ -518,7 +519,12 @@ class Router(Generic[C]):
         if result.stop:
             # Consensus detects a divergent digest, but does not know which plug-in produced it.
             named = str(getattr(self.log.mseq.config, "plugin", "routing plug-in"))
-            self._out.stop = self._out.stop or result.stop.replace("routing plug-in", named)
+            reason = result.stop.replace("routing plug-in", named)
+            if "routing plug-in" in result.stop and level_of(self.log.mseq.config) < LEVEL:
+                reason += (
+                    f"; or crescando {VERSION} differs from the previous release, so roll this host back"
+                )
+            self._out.stop = self._out.stop or reason
         if result.install is not None:
             self._install(*result.install)
             self.broadcast.attest(result.install[0], self.log.mseq.config.digest())
