@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -66,7 +67,7 @@ class Hosts:
         self.folder, self.old, self.new = folder, old, new
         self.is_durable, self.has_regions = is_durable, has_regions
         self.timeout_s = timeout_s
-        [self._port] = free_ports(1)
+        self._port = _free_router_port()
         self.url = "crescando://" + ",".join(f"{address}:{self._port}" for address in ADDRESSES)
         self.certificate = folder / "certs" / "client-app.pem"
         self._commands = []
@@ -288,6 +289,17 @@ class Hosts:
 
     def _run_record(self, address):
         return find_running(folder=self.folder_of(address) / RUN_ROOT)
+
+
+def _free_router_port():
+    """Return a port that is free on all hosts, as are those of the other nodes at their offsets from it."""
+    while True:
+        [port] = free_ports(1)
+        with suppress(OSError):
+            for address in ADDRESSES:
+                for offset in (0, 20, 40, 60):
+                    socket.create_server((address, port + offset)).close()
+            return port
 
 
 def _crescando(installation, *words):
