@@ -81,6 +81,11 @@ SOAKS = {
         "CRESCANDO_TEST_FULL=1 {python} -m pytest -q "
         "tests/releases/test_upgrade.py tests/releases/test_upgrade_mixed.py",
     ),
+    "upgrade-races": Soak(
+        "Simulate a finalization that races with a rollback",
+        "{python} -m tests.nodes.simulation.upgrades 0 {seeds}",
+        200,
+    ),
     "differential": Soak("Compare every engine layout with SQLite", "{python} -m tests.engine.soak"),
     "engine": Soak("Check that memory stays flat for ten minutes", "{python} -m tests.engine.churn"),
     "certificates": Soak(

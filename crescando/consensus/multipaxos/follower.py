@@ -214,7 +214,7 @@ class Follower(ABC, Generic[V]):
             assert agreed is not None
             self._out.stop = (
                 f"this router's state after instance {agreed.instance} differs from the majority's: "
-                "the routing plug-in is not deterministic"
+                "the routing plug-in is not deterministic, or the routers run incompatible versions"
             )
 
     def _dismiss(self, peer: ProcessId) -> None:
