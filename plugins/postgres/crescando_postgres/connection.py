@@ -470,7 +470,7 @@ class Connection(asyncio.BufferedProtocol):
 
 def _with_unknown_outcome(farewell: PgError) -> PgError:
     """Replace an error that clients take for a rollback, because they may then repeat the request."""
-    if not farewell.sqlstate.startswith("57"):
+    if not farewell.sqlstate.startswith(("57", "25P04")):
         return farewell
     return PgError("40003", farewell.message, detail="The request may or may not have taken effect.")
 

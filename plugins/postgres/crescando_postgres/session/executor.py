@@ -591,7 +591,8 @@ class Executor:
         await self.end_transaction(is_commit)
         if command.chains:
             transaction.is_explicit = True
-            self.settings.fix_time(time())
+            self.activity.transaction_s = time()
+            self.settings.fix_time(self.activity.transaction_s)
             transaction.set_modes(modes.items())
         return Result(tag)
 

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
+from math import inf
 from operator import call
 from time import perf_counter, time
 from types import NoneType
@@ -35,12 +36,14 @@ from crescando_postgres.activity.backends import Backend
 from crescando_postgres.activity.statements import Login
 from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, localize, within
+from crescando_postgres.keepalives import TCP_SETTINGS, enable_keepalives
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.commands import Fetch
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared, diagnosis
 from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows, cannot_run, complete
+from crescando_postgres.session.timeouts import SessionTimeouts
 from crescando_postgres.types import data_rows, data_rows_of
 from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.rows import row_bytes
@@ -85,6 +88,8 @@ class Session:
         self._interrupts, self._activity = executor.interrupts, executor.activity
         self._statistics, self._login = shared.backends.statements, Login(0, "", -1)
         self._settings.is_superuser = self._is_superuser
+        self._timeouts = SessionTimeouts(self._settings, self._transaction)
+        self._tcp_values: list[str] = []
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
         self._is_handling = self._is_extended = self._is_skipping = self._is_copy_done = False
@@ -111,7 +116,7 @@ class Session:
         self._ready()
 
     def register(self, terminate: Callable[[PgError], None]) -> None:
-        """Let other sessions see this one, and end it with `terminate`."""
+        """Let other sessions see this one. They and its timeouts end it with `terminate`."""
         output, user, database = self._output, self._settings.user, self._settings.path.database
         host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
         self._login = Login(self._executor.guard.login, database, self._settings.path.database_id)
@@ -132,6 +137,7 @@ class Session:
                 terminate,
             )
         )
+        self._timeouts.start(terminate)
 
     def _is_superuser(self) -> bool:
         return roles_of(self._store.schemas()).is_superuser(self._executor.guard.role)
@@ -152,6 +158,7 @@ class Session:
 
     async def close(self) -> None:
         """Discard unfinished work."""
+        self._timeouts.stop()
         self._interrupts.clear()
         self._activity.end(self._settings.slow_s)
         self._activity.counts["rollback"] += bool(self._activity.transaction_s)
@@ -168,6 +175,7 @@ class Session:
         if self._is_skipping and kind != messages.SYNC:
             return
         self._is_handling = True
+        self._timeouts.idle_since_s = inf
         try:
             if self._is_copy_done and self._copy is not None:
                 await self._finish_copy(self._copy, is_last=kind == messages.SYNC)
@@ -230,6 +238,7 @@ class Session:
     async def handle_statement(self, body: bytes, describes: bool) -> None:
         """Process Bind, an optional Describe, Execute and Sync at once, as drivers send them."""
         self._is_handling = self._is_extended = True
+        self._timeouts.idle_since_s = inf
         kind, executor = messages.EXECUTE, self._executor
         try:
             bind = messages.parse_bind(body)
@@ -383,10 +392,18 @@ class Session:
                 if self._reported.get(name) != (value := self._settings.get(name)):
                     self._reported[name] = value
                     write(messages.parameter_status(name, value))
+            self._update_keepalives()
+        self._timeouts.idle_since_s = time()
         if not transaction.is_explicit:
             write(messages.READY_IDLE)
         else:
             write(messages.READY_FAILED if transaction.is_failed else messages.READY_IN_TRANSACTION)
+
+    def _update_keepalives(self) -> None:
+        values = [self._settings.get(name) for name in TCP_SETTINGS]
+        if values != self._tcp_values and (connection := self._output.transport.get_extra_info("socket")):
+            self._tcp_values = values
+            enable_keepalives(connection, values)
 
     def _start_timer(self) -> None:
         if self._settings.timeout_s:

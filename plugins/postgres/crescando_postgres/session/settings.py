@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from crescando_postgres.auth import USER
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.freshness import MAX_LAG
 from crescando_postgres.follow.progress.gate import IGNORED
+from crescando_postgres.keepalives import TCP_SETTINGS, TcpSetting
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 
@@ -33,6 +35,8 @@ ROLE_SETTINGS = ("role", "session_authorization")
 
 _ROLE_OID, _SESSION_OID = "OID of role", "OID of session_authorization"
 """A `State` has these with its `ROLE_SETTINGS`, whose names can pass to other roles."""
+
+SESSION_TIMEOUTS = ("idle_in_transaction_session_timeout", "idle_session_timeout", "transaction_timeout")
 
 SLOW_LOG = "log_min_duration_statement"
 
@@ -63,6 +67,16 @@ def duration(value: str) -> str | None:
     if (n := _milliseconds(value)) is None or n >= 1 << 31:
         return None
     return next(f"{n // size:.0f}{unit}" for unit, size in _UNITS_MS.items() if not n % size) if n else "0"
+
+
+def _tcp_value(setting: TcpSetting, value: str) -> str | None:
+    """Return the number in the setting's unit. As in PostgreSQL, SHOW reports the default instead of 0."""
+    found = _DURATION.fullmatch(value)
+    if found is None or (found[2] and not setting.unit):
+        return None
+    scale = _UNITS_MS[found[2]] / _UNITS_MS[setting.unit] if found[2] else 1
+    number = round(float(found[1]) * scale)
+    return str(number or setting.default) if number < 1 << 31 else None
 
 
 def _one_of(*allowed: str) -> _Check:
@@ -101,7 +115,6 @@ class _Setting(NamedTuple):
     """The supported values, if PostgreSQL accepts more."""
 
 
-_IDLE_TIMEOUTS = ("idle_in_transaction_session_timeout", "idle_session_timeout", "transaction_timeout")
 _SWITCHES = (
     "check_function_bodies enable_bitmapscan enable_hashagg enable_hashjoin enable_indexonlyscan "
     "enable_indexscan enable_material enable_mergejoin enable_nestloop enable_seqscan enable_sort "
@@ -156,9 +169,6 @@ _WITHOUT_EFFECT = {
     "random_page_cost": "4",
     "seq_page_cost": "1",
     "synchronous_commit": "on",
-    "tcp_keepalives_count": "0",
-    "tcp_keepalives_idle": "0",
-    "tcp_keepalives_interval": "0",
     "temp_buffers": "8MB",
     "work_mem": "4MB",
     "xmloption": "content",
@@ -169,7 +179,8 @@ _SETTINGS = {
         *(_Setting(name, value, None) for name, value in _CONSTANTS.items()),
         *(_Setting(name, value, str) for name, value in _WITHOUT_EFFECT.items()),
         *(_Setting(name, "on", boolean) for name in _SWITCHES.split()),
-        *(_Setting(name, "0", duration) for name in (*_IDLE_TIMEOUTS, "lock_timeout", "statement_timeout")),
+        *(_Setting(name, "0", duration) for name in (*SESSION_TIMEOUTS, "lock_timeout", "statement_timeout")),
+        *(_Setting(name, str(x.default), partial(_tcp_value, x)) for name, x in TCP_SETTINGS.items()),
         _Setting("application_name", "", lambda value: re.sub(r"[^ -~]", "?", value[:63])),
         _Setting("array_nulls", "on", _always("on"), "on"),
         _Setting("bytea_output", "hex", _one_of("hex", "escape")),
@@ -252,6 +263,8 @@ class Settings:
         self.assume: Callable[[str], int] | None = None
         """Authorizes SET ROLE, and returns the role's OID."""
         self.is_superuser: Callable[[], bool] = lambda: False
+        self.on_change: Callable[[], None] | None = None
+        """Called whenever `state` has been replaced."""
         self._names = {0: USER} | {login: user}
         """The names of the roles that the session has had, by their values of `SearchPath.role`."""
         self._ignored: list[str] = []
@@ -323,9 +336,8 @@ class Settings:
     def restore(self, state: State) -> None:
         """Make `state` the current one."""
         self.state = state
-        self.timeout_s, self._locking.timeout_s, self._locking.idle_s, self.max_lag_s = (
-            (_milliseconds(self.get(name)) or 0) / 1000
-            for name in ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT, MAX_LAG)
+        self.timeout_s, self._locking.timeout_s, self._locking.idle_s, self.max_lag_s = map(
+            self.seconds, ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT, MAX_LAG)
         )
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self._store.reuse = self.get("crescando.reuse") == "on"
@@ -354,6 +366,8 @@ class Settings:
         self.default_isolation = self.get("default_transaction_isolation")
         self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"
+        if self.on_change is not None:
+            self.on_change()
 
     def use(self, path: SearchPath) -> None:
         """Change the database or the temporary schema, which no rollback undoes."""
@@ -376,6 +390,10 @@ class Settings:
         if value is None:
             raise _unrecognized(name)
         return value
+
+    def seconds(self, name: str) -> float:
+        """Return the current value of a duration."""
+        return (_milliseconds(self.get(name)) or 0) / 1000
 
     def all(self) -> dict[str, str]:
         """Return all current values."""
@@ -452,10 +470,6 @@ class Settings:
             raise _refusal(setting, value)
         if name == "default_transaction_read_only" and checked == "off" and self._is_read_only_login:
             return "on"  # Drivers reset this routinely; the reported value shows that it stays on.
-        if name in _IDLE_TIMEOUTS and checked != "0":
-            self._warn(
-                PgError("01000", f'parameter "{name}" has no effect on this server', severity="WARNING")
-            )
         return checked
 
 

@@ -169,8 +169,11 @@ class Transaction:
             await self._locks.end_transaction()
 
     async def fail(self) -> None:
-        """Abort the block after an error. As in PostgreSQL, this releases its locks since a savepoint."""
+        """Abort the block after an error. As in PostgreSQL, its locks and settings since a savepoint end."""
         self.is_failed = True
+        self._settings.restore(
+            self._savepoints[-1].settings if self._savepoints else self._settings.committed
+        )
         with suppress(CrescandoError):  # After a conflict, the store's transaction has no locks left.
             await (
                 self._if_open("rollback to", len(self._savepoints) - 1)
