@@ -184,12 +184,14 @@ class SharingLocks:
             with closing(self._created(TRANSPORT)) as file:
                 file.write(transport.encode())
             self._ownership.touch(_outcomes_of(self._generation))
+            self._ownership.touch(PHASE)
             self._publish(Phase(self._generation))
         except OSError as error:
             raise unwritable(str(self._root), error) from error
 
     def _publish(self, phase: Phase, failure: str = "") -> None:
-        with closing(self._created(PHASE)) as file:
+        # Creating the file here would make the removal of the directory fail.
+        with closing(self._opened(PHASE, os.O_RDWR)) as file:
             file.write(phase.encode() + failure.encode(errors="replace"))
 
     def announce_failure(self, failure: str) -> None:

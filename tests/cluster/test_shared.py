@@ -295,6 +295,13 @@ def test_a_removed_directory_is_not_created_again(path, caplog):
         assert (path.exists(), first.cluster.is_holder, second.cluster.is_holder) == (False, False, False)
 
 
+def test_a_holder_adds_no_file_to_a_directory_that_is_being_removed(path):
+    with crescando.open(path, shared=True) as store:
+        (phase := path / "access" / "phase").unlink()
+        store.cluster._participant._locks.announce_failure("its files were removed")
+        assert not phase.exists()
+
+
 def test_a_failed_holder_is_replaced(path):
     with crescando.open(path, shared=True) as store:
         store.sql("UPDATE counters SET n = 1")
