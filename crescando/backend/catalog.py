@@ -17,6 +17,7 @@ from crescando.catalog.differences import changes
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import (
     LOCKED,
@@ -27,7 +28,6 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.protocol.branches import Waiting
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.catalog import EMPTY_CATALOG
@@ -48,9 +48,6 @@ from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
-
-LOCK_POLL_S = 0.05
-"""Pause before DDL is resent to a locked table."""
 
 
 class CatalogRequests(ConfigRequests):
@@ -191,7 +188,7 @@ class CatalogRequests(ConfigRequests):
     ) -> None:
         """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`.
 
-        With `waits`, a message that meets a lock is resent for up to `timeout_s`.
+        With `waits`, a message that meets a lock is resent after that has changed, for up to `timeout_s`.
         """
         agenda = self._loop.scheduler
         end_s = agenda.now_s() + self.timeout_s
@@ -207,13 +204,10 @@ class CatalogRequests(ConfigRequests):
                 fail(done, error)
 
         def on_decided(completion: Completion) -> None:
-            is_locked = isinstance(completion.error, RefusedError) and completion.error.reason.startswith(
-                LOCKED
-            )
-            if is_locked and waits and agenda.now_s() < end_s:
-                agenda.call_at(agenda.now_s() + LOCK_POLL_S, send)
-                if isinstance(message, ColumnMessage | DropTable):
-                    self._report_wait(message.name if isinstance(message, DropTable) else message.table)
+            error = completion.error
+            is_locked = isinstance(error, RefusedError) and error.reason.startswith(LOCKED)
+            if is_locked and waits and (left_s := end_s - agenda.now_s()) > 0:
+                self._after_lock(str(error), left_s, send, done)
             elif on_refused is not None and isinstance(completion.error, RefusedError):
                 on_refused(completion.error)
             elif completion.error is not None:
@@ -227,13 +221,19 @@ class CatalogRequests(ConfigRequests):
         self.catalog_changes.add(done)
         done.add_done_callback(self.catalog_changes.discard)
 
-    def _report_wait(self, name: str) -> None:
-        """Report a wait for a table, so that an idle transaction that has fenced it ends."""
-        if (table := self._tables.get(name)) is None:
-            self.refresh_catalog()
-            return
-        for process in list(self.core.reachable):
-            self._send_to(process, partial(Waiting, tables=(table.id,)), lambda _: None)
+    def _after_lock(
+        self, refusal: str, timeout_s: float, resend: Callable[[], None], done: Future[Any]
+    ) -> None:
+        """Call `resend` once the lock that a refusal names has changed, or after a timeout."""
+
+        def watch(catalog: Catalog, *, is_last: bool) -> bool:
+            if (table := locked_table(catalog, refusal)) is None:
+                resend()
+            else:
+                self.locks.watch(table, timeout_s).context.done.add_done_callback(lambda _: resend())
+            return True
+
+        self._poll_catalog(done, watch)
 
     def _adopt_sole_config(self) -> bool:
         """Cache the configuration without a request, if the only router runs in this process."""

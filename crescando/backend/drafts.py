@@ -9,8 +9,9 @@ from itertools import count
 from typing import Any
 
 from crescando._threads import Future
-from crescando.backend.catalog import LOCK_POLL_S, CatalogRequests
+from crescando.backend.catalog import CatalogRequests
 from crescando.backend.driver import resolving
+from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.promise import fail, resolve
 from crescando.engine.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
@@ -165,7 +166,7 @@ class DraftRequests(CatalogRequests):
             # The session may outlast an outage, and its draft with it.
             if done.exception() is not None and not isinstance(done.exception(), RefusedError | ClosedError):
                 with suppress(ClosedError):
-                    self.call_later(LOCK_POLL_S, roll_back)
+                    self.call_later(RESEND_S, roll_back)
 
         message = Publish(owner, tuple(tables), tuple(dropped), is_mirror=is_mirror)
         self._change_catalog(message, done, is_ended, waits=False)

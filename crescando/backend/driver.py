@@ -31,6 +31,7 @@ from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.client.locks.table import LockTable
 from crescando.engine.guard import unguarded
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
@@ -43,6 +44,7 @@ from crescando.protocol.requests import (
     RequestBatch,
 )
 from crescando.roles.client.core import Client
+from crescando.roles.client.lock_session import LockSession
 from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
@@ -131,6 +133,8 @@ class ClientDriver:
         self._on_closed = ended
         self._loop = loop
         self._transport = transport
+        self.locks = LockTable(cast("Any", self))
+        self._uses_manager = False
         self._pump = self._pump_for(core)
         self._queue = SubmissionQueue(loop, self._on_dequeued)
         self._operations = PendingOperations()
@@ -332,6 +336,45 @@ class ClientDriver:
         self.core.cancel(tokens)
         self._pump.schedule_turn()
 
+    # Locks.
+
+    @property
+    def reaches_leader(self) -> bool:
+        """See `LockLink.reaches_leader`."""
+        core = self.core
+        return core.multicast.lead is not None and not core.is_closed and core.outage is None
+
+    def after_writes(self, number: int, callback: Callable[[], None]) -> None:
+        """See `LockLink.after_writes`."""
+        writes = [x for token, x in self._operations.copy().items() if token <= number and not x.read_since_s]
+        if writes:
+            writes[-1].add_done_callback(lambda _: callback())
+        else:
+            callback()
+
+    def flush_locks(self) -> None:
+        """See `LockLink.flush_locks`."""
+        if _get_running_loop() is self._loop.loop:
+            self._flush_locks()
+            return
+        try:
+            self._loop.call_threadsafe(self._flush_locks)
+        except ClosedError as error:
+            self._fail_lock_requests(error)
+
+    def _flush_locks(self) -> None:
+        if not self._pump.is_running and self._closed:
+            self._fail_lock_requests(ClosedError(self._closed))
+            return
+        if not self._uses_manager:
+            self._uses_manager, self.core.locks = True, LockSession(self.locks)
+        self._pump.schedule_turn()
+
+    def _fail_lock_requests(self, error: Exception) -> None:
+        if self.locks.queues.requests:
+            self.locks.fail_requests(error)
+        self.locks.questions.end_all()
+
     # Control requests.
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -391,6 +434,8 @@ class ClientDriver:
 
     def _pump_for(self, core: Client) -> Pump:
         core.writes.sessions_of = self._sessions_of
+        if self._uses_manager:
+            core.locks = LockSession(self.locks)
         after_turn = partial(self._after_turn, core)
         return Pump(
             core, self._transport, self._loop.scheduler, after_turn=after_turn, stopped=self._on_stopped
@@ -423,6 +468,10 @@ class ClientDriver:
         while core.changed:
             if callback := self.on_change.get(core.changed.pop()):
                 callback()
+        if core.locks is not None and core.locks.replies:
+            replies, core.locks.replies = core.locks.replies, []
+            for each in replies if core is self.core else ():
+                self.locks.on_replies(each)
 
     def _complete(self, completion: Completion) -> list[Pending]:
         """End a control request or a failed operation; return the operations to notify."""
@@ -462,6 +511,7 @@ class ClientDriver:
         operations.fail_all(error)
         for future in futures:
             fail(future, error)
+        self._fail_lock_requests(ClosedError(self._closed or str(error)))
 
 
 def resolving(done: Future[Any]) -> Callback:

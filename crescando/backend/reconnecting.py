@@ -23,8 +23,10 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import IdleTimeout
+from crescando.client.locks.table import LOST
 from crescando.errors import (
     ClosedError,
+    ConflictError,
     DeadlineError,
     LoadGoneError,
     NoQuorumError,
@@ -33,6 +35,7 @@ from crescando.errors import (
     RefusedError,
     SessionRefusedError,
 )
+from crescando.protocol.commits import decode_certificate
 from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.core import CANCELLED_UNSENT
 from crescando.roles.client.fenced import FencedClient
@@ -107,6 +110,7 @@ class ReconnectingBackend(LoopBackend):
         self._is_successor = self._is_ticking = self._is_searching = False
         self._absences = self._join_token = 0
         super().__init__(make_core(), loop, transport, ended)
+        self.locks.on_lost = self._reject_held_commits
         loop.call_threadsafe(partial(self._await_join, self.core))
 
     @property
@@ -122,6 +126,8 @@ class ReconnectingBackend(LoopBackend):
     @property
     def _is_connected(self) -> bool:
         core = self.core
+        if self.locks.queues.is_in_doubt:  # A commit must not be sent on a lock that another client has.
+            return False
         return core.is_joined and core.multicast.lead is not None and not core.is_closed
 
     @property
@@ -197,6 +203,21 @@ class ReconnectingBackend(LoopBackend):
             Pending.notify_all(
                 [each for token in work.tokens for each in self._operations.fail(token, error)]
             )
+
+    def _reject_held_commits(self) -> None:
+        """Fail the held commits that list locks, since some of those are lost."""
+        held, self._held = self._held, deque()
+        for deadline_s, work in held:
+            if isinstance(work, _Control):
+                self._held.append((deadline_s, work))
+                continue
+            for token, request in work.pairs():
+                one = TokenBatch.of_one(token, request)
+                is_commit = request.entry and request.steps and not request.is_config
+                if is_commit and decode_certificate(request.entry).locks:
+                    self._reject(one, ConflictError(LOST))
+                else:
+                    self._held.append((deadline_s, one))
 
     def _take_held(self) -> list[_Work]:
         held, self._held = self._held, deque()
@@ -327,6 +348,7 @@ class ReconnectingBackend(LoopBackend):
         successor = self._make_core()
         successor.suspicions.transfer_s = core.suspicions.transfer_s
         self.core = successor
+        self.locks.on_rejoined()
         self._pump = self._pump_for(self.core)
         self._pump.start()
         self._after_turn(core)

@@ -14,7 +14,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.locks import result_steps
 from crescando.client.futures.pending import Pending
-from crescando.client.futures.waiting import Steps, wait
+from crescando.client.futures.waiting import Steps, block, wait
 from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
@@ -32,8 +32,6 @@ WHAT = "the update of the followed tables"
 
 LOCK_WAIT_S = 3.0
 """How long a mirror waits for a transaction's uncommitted DDL, before that transaction loses its locks."""
-
-_LOCK_POLL_S = 0.02
 
 
 class Link:
@@ -98,15 +96,15 @@ class Link:
         All tables advance together, so one forgotten transaction would otherwise stop them all.
         """
         end_s = time.monotonic() + LOCK_WAIT_S
-        while locked := [x.id for x in self.backend.catalog().values() if x.locked_by and x.id in ids]:
-            if time.monotonic() > end_s:
+        while locked := [x for x in self.backend.catalog().values() if x.locked_by and x.id in ids]:
+            if (left_s := end_s - time.monotonic()) <= 0:
                 owner = self.new_draft()
                 try:
-                    self.result(self.backend.stage(owner, preempted=locked))
+                    self.result(self.backend.stage(owner, preempted=[each.id for each in locked]))
                 finally:
                     self.discard(owner)
                 return
-            time.sleep(_LOCK_POLL_S)
+            block(self.backend.locks.watch(locked[0], left_s).context.done, left_s)
             self.result(self.backend.refresh_catalog())
 
     @contextmanager

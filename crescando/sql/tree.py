@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from enum import Enum, IntEnum, auto
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from crescando.errors import NotSupportedError, SqlError
+from crescando.locking.modes import LockStrength as LockStrength
 
 SET_OPERATIONS = ("union", "intersect", "except")
 QUERIES = frozenset({"select", "values", "subquery", *SET_OPERATIONS})
@@ -70,15 +71,6 @@ class Match(Enum):
     BOTH = auto()
     SOURCE_ONLY = auto()
     TARGET_ONLY = auto()
-
-
-class LockStrength(IntEnum):
-    """The row locks of PostgreSQL. Two conflict if their sum is at least `UPDATE`."""
-
-    KEY_SHARE = 0
-    SHARE = 1
-    NO_KEY_UPDATE = 2
-    UPDATE = 3
 
 
 class RowLock(NamedTuple):

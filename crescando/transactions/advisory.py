@@ -1,7 +1,7 @@
 """Locks on keys that an application chooses, which exclude all clients of a cluster.
 
-A lock is taken first in the client's lock table, which queues waiters and finds deadlocks, and then in the
-cluster's catalog. A lock of another client is polled.
+A lock is taken first in the lock queues, which order the waiters and find deadlocks. No commit validates it,
+so it is then also taken in the catalog. That can still have a lock of a client of the previous release.
 """
 
 from __future__ import annotations
@@ -9,13 +9,16 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import Counter
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
+from typing import TypeVar
 
-from crescando._clock import monotonic
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
-from crescando.client.execution.locks import PAUSE_S_MAX, PAUSE_S_MIN
+from crescando.client.execution.locks import RESEND_S
+from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.table import LockTable
 from crescando.errors import (
     NAME_LOCKED,
     NAMED_LOCKS_FULL,
@@ -24,10 +27,13 @@ from crescando.errors import (
     RefusedError,
     StatementError,
 )
-from crescando.sql.tree import LockStrength
+from crescando.locking.messages import NamedKey
+from crescando.locking.modes import LockStrength
+from crescando.locking.queues import ADVISORY
 from crescando.transactions.layout import Name
-from crescando.transactions.locks import Locker, LockTable, lock_timeout
 from crescando.types import ProcessId
+
+T = TypeVar("T")
 
 Key = tuple[int, ...]
 
@@ -58,26 +64,28 @@ class AdvisoryLocks:
 
     async def acquire(self, key: Key, *, shared: bool = False) -> None:
         """Wait for a lock. `Session.locking` limits the wait, and a deadlock raises `DeadlockError`."""
-        timeout_s, began_s, pause_s = self._dispatcher.locking.timeout_s, monotonic(), PAUSE_S_MIN
-        steps = self._locker.acquire(_name(key), LockStrength.SHARE if shared else LockStrength.UPDATE)
+        name, strength = _name(key), LockStrength.SHARE if shared else LockStrength.UPDATE
         try:
-            await StepsHandle(self._dispatcher, lambda: steps, "an advisory lock")
-            while not await self._publish(key, not shared):
-                if timeout_s and monotonic() - began_s >= timeout_s:
-                    raise lock_timeout()
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+            while True:
+                await self._run(self._locker.acquire(name, strength))
+                if await self._publish(key, not shared):
+                    return
+                await self._run(self._locker.await_logged(NamedKey(_packed(key), self._owner, not shared)))
         finally:
-            steps.close()
             self._weaken(key)
 
     async def try_acquire(self, key: Key, *, shared: bool = False) -> bool:
         """Take a lock if it is free, and return whether it was."""
-        is_taken = self._locker.try_acquire(_name(key), LockStrength.SHARE if shared else LockStrength.UPDATE)
+        name, strength = _name(key), LockStrength.SHARE if shared else LockStrength.UPDATE
         try:
-            return is_taken and await self._publish(key, not shared)
+            is_taken = await self._run(self._locker.attempt([name], strength, is_final=True))
+            return bool(is_taken) and await self._publish(key, not shared)
         finally:
             self._weaken(key)
+
+    async def _run(self, steps: Steps[T]) -> T:
+        with closing(steps):
+            return await StepsHandle(self._dispatcher, lambda: steps, "an advisory lock")
 
     async def release(self, key: Key, *, shared: bool = False) -> bool:
         """Undo one acquisition, and return whether there was one."""
@@ -110,9 +118,7 @@ class AdvisoryLocks:
         self._locker.settle(_name(key), _STRENGTHS[self._mode(key)])
 
     def _send(self, key: Key, mode: bool | None) -> asyncio.Future[ProcessId]:
-        sent = asyncio.wrap_future(
-            self._backend.set_lock(struct.pack(f"!{len(key)}q", *key), self._owner, mode)
-        )
+        sent = asyncio.wrap_future(self._backend.set_lock(_packed(key), self._owner, mode))
         sent.add_done_callback(asyncio.Future.exception)  # A cancelled caller does not retrieve it.
         return sent
 
@@ -133,7 +139,7 @@ class AdvisoryLocks:
                 raise
             finally:
                 self._publishing.remove(key)
-            if _name(key) not in self._locker.held:  # `close` was called meanwhile.
+            if _name(key) not in self._locker.held:  # It was closed, or the client was expelled.
                 self._restore(key)
                 return False
             self._process = self._process if self._counts else process
@@ -146,11 +152,11 @@ class AdvisoryLocks:
         def repeat_if_lost(sent: asyncio.Future[ProcessId]) -> None:
             error = sent.exception()
             if isinstance(error, OperationError) and not isinstance(error, RefusedError | ClosedError):
-                sent.get_loop().call_later(PAUSE_S_MAX, again)
+                sent.get_loop().call_later(RESEND_S, again)
 
         def again() -> None:
             if key in self._publishing:  # It would undo that acquisition.
-                asyncio.get_running_loop().call_later(PAUSE_S_MAX, again)
+                asyncio.get_running_loop().call_later(RESEND_S, again)
             else:
                 self._restore(key)
 
@@ -160,10 +166,14 @@ class AdvisoryLocks:
         return None
 
 
+def _packed(key: Key) -> bytes:
+    return struct.pack(f"!{len(key)}q", *key)
+
+
 def _name(key: Key) -> Name:
     is_tuple = type(key) is tuple and 0 < len(key) <= 4
     if not (is_tuple and all(type(each) is int and each >> 63 in (0, -1) for each in key)):
         raise StatementError(
             f"the key of a lock must be a tuple of one to four 64-bit integers, not {key!r:.80}"
         )
-    return -1, (), key
+    return ADVISORY, (), key

@@ -13,11 +13,11 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from crescando._clock import time
-from crescando.client.execution.locks import pauses, report_wait
+from crescando.client.execution.dispatcher import RESENDS_MAX
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -30,6 +30,7 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.expressions.binder.sizes import bytes_of_all
+from crescando.locking.messages import TableState
 from crescando.protocol.commits import (
     CONFLICT_MESSAGE,
     CommitCertificate,
@@ -46,12 +47,6 @@ from crescando.transactions.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.sender import Sender
 from crescando.transactions.versions import is_equivalent
 from crescando.types import Position
-
-RESEND_S = 2.0
-"""How long a commit waits for a table lock, whose holder may in turn wait for its row locks."""
-
-FORK_WAIT_S = 10.0
-"""The same for a transaction's fence."""
 
 STEP_BYTES = 256
 """What each check or write counts towards the size limit, in addition to its statement and constants."""
@@ -105,7 +100,8 @@ def commit(
         overlays = [each for each in overlays if each.log]
     reads = yield from _reads_to_check(sender, overlays)
     writes = writes or [overlays[0].layout.noop_write()]
-    locks = overlays[0].locker.listed() if overlays[0].locker else ()
+    locker = overlays[0].locker
+    locks = locker.listed() if locker else ()
     request = commit_request(reads, writes, locks, sender.home.backend.request_bytes_max)
     if not any(each.layout.schema.fence for each in overlays):
         pending = sender.send_commit(request)
@@ -113,7 +109,7 @@ def commit(
         yield pending
         if not _is_outdated(pending):
             return position_of(pending)
-    return (yield from resend(sender, request, on_sent, is_patient=overlays[0].locker is not None))
+    return (yield from resend(sender, request, on_sent, locker))
 
 
 def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
@@ -130,20 +126,21 @@ def resend(
     sender: Sender,
     request: Request,
     on_sent: Callable[[], None],
-    *,
-    is_patient: bool,
+    locker: Locker | None,
     held: Container[int] = (),
 ) -> Steps[int]:
     """Send a commit whose tables have new but equivalent versions. The checks find any change of the rows.
 
-    It waits for locks if it `is_patient`, since applications that take row locks do not expect to retry.
+    With a `locker` it waits for locks, since applications that take row locks do not expect to retry.
     The transaction itself has fenced the tables that it has `held`.
     """
-    backend, waits, start_s = sender.home.backend, pauses(sender.home), time.monotonic()
+    backend, n_resends = sender.home.backend, 0
     unexplained: Sequence[TableSchema] = ()
     while True:
         sender.check_running()
         yield backend.refresh_catalog()
+        if locker is not None and locker.error is not None:
+            raise locker.error
         tables = current_tables(sender, request.steps)
         passing, passage = passing_fences(sender, for_versions(request, tables), held)
         written = {each.shape.table for each in request.steps if each.shape.kind is not Kind.READ}
@@ -163,13 +160,28 @@ def resend(
                         return position_of(pending)
                     unexplained = tables  # A fork is filled, and committed, without a new version.
         locked = [each for each in tables if each.locked_by and each.id not in held]
-        limit_s = RESEND_S if all(each.stops_transactions for each in locked) else FORK_WAIT_S
-        if is_blocked:
-            report_wait(backend, locked)
-        if time.monotonic() - start_s >= limit_s or (is_blocked and not is_patient):
+        n_resends = 0 if is_blocked and locked else n_resends + 1
+        if n_resends > RESENDS_MAX or (is_blocked and locker is None):
+            backend.locks.report_wait(locked)
             raise ConflictError(f"{locked_reason((locked or tables)[0])}; run the transaction again")
-        if is_blocked:
-            yield next(waits)
+        if is_blocked and locked and locker is not None:
+            obstacle = yield from _obstacle(sender, for_versions(request, tables), locked)
+            yield from locker.await_logged(TableState.of(obstacle), obstacle)
+
+
+def _obstacle(sender: Sender, commit: Request, locked: Sequence[TableSchema]) -> Steps[TableSchema]:
+    """Return one of some locked tables whose lock stops a commit."""
+    steps = steps_of(commit)
+    for table in locked[:-1]:
+        own = [each for each in steps if each.shape.table == table.id]
+        if table.blocks_writes and any(each.shape.kind is not Kind.READ for each in own) and not table.fence:
+            return table
+        passage = passage_for(sender.home, own + [x for x in steps if not (x.schema and x.schema.fence)])
+        with suppress(SchemaChanged):
+            if passage is not None and (yield from passage.is_open(sender.home)):
+                continue
+        return table
+    return locked[-1]
 
 
 def _is_blocked(sender: Sender, passage: Passage, tables: Sequence[TableSchema]) -> Steps[bool | None]:

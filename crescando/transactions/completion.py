@@ -81,7 +81,7 @@ def _commit_forks(work: Workspace, ending: Ending) -> Steps[int]:
         table = draft.catalog.stored[fork.origin]
         writes += layout_of(work.home, fork).noop_write(), fork_write(table, fork.id)  # The fork must exist.
     request = commit_request(reads, writes, locker.listed() if locker else (), work.backend.request_bytes_max)
-    steps = resend(sender, request, ending.mark_sent, is_patient=locker is not None, held=draft.fenced_ids())
+    steps = resend(sender, request, ending.mark_sent, locker, held=draft.fenced_ids())
     position = yield from ending.claiming(steps)
     if (released := draft.close()) is not None:
         yield released  # The session's next statement must not meet the fences.

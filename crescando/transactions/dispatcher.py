@@ -25,6 +25,7 @@ from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.locks.locker import Locker
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ClosedError,
@@ -52,7 +53,6 @@ from crescando.transactions.interrupts import Finalizer
 from crescando.transactions.layout import Values, layout_of
 from crescando.transactions.locking_reads import StoredRow as StoredRow
 from crescando.transactions.locking_reads import lock_rows
-from crescando.transactions.locks import Locker
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.moves import Trails
 from crescando.transactions.overlay import Overlay
@@ -523,7 +523,7 @@ class TransactionDispatcher(Dispatcher):
         return True, self._work.read_point.start() if is_live else []
 
     def count_locked(self, table: TableSchema) -> int:
-        """Return an upper bound on the number of a table's rows that other transactions have locked."""
+        """Return an estimate of the number of a table's rows that other transactions have locked."""
         return self._locker.count_others(table.shared_id) if self._locker else 0
 
     def read_locked(self, request: Request, strength: LockStrength) -> StatementFlight | None:
@@ -676,6 +676,8 @@ class TransactionDispatcher(Dispatcher):
         in its identity columns have been generated. See also `Overlay.is_partial`.
         """
         self.has_written, self._work.may_fork = True, False
+        if self._locker is not None:
+            self._locker.is_weak = True
         if is_partial:
             overlay = self._work.overlay_for(parts[0][0])
             overlay.is_partial = bool(overlay.layout.key_indices)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from crescando.client.futures.pending import Pending
+from crescando.client.locks.locker import Locker
 from crescando.protocol.commits import HeldLock
 from crescando.protocol.requests import Request
 from crescando.transactions.layout import TableLayout, Values
@@ -16,6 +17,7 @@ from crescando.transactions.lookups import Found, Lookup
 class Effects:
     """What a transaction's commit validates and changes."""
 
+    locker: Locker
     locks: list[HeldLock]
     expected: list[tuple[Lookup, Found]] = field(default_factory=list)
     rows: list[tuple[TableLayout, Mapping[Values, Values | None]]] = field(default_factory=list)

@@ -12,12 +12,12 @@ from typing import TypeVar
 
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
 from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import Request
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.commit import commit
 from crescando.transactions.effects import Effects
-from crescando.transactions.locks import Locker
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.rounds import Rounds
 from crescando.transactions.sender import Sender
@@ -43,7 +43,7 @@ class Ending:
 
     def in_round(self, rounds: Rounds, locker: Locker) -> Steps[int] | None:
         """Return the steps of the commit, or None if it cannot join a round."""
-        effects = Effects(locker.listed(), sessions=self._sender.home.sessions)
+        effects = Effects(locker, locker.listed(), sessions=self._sender.home.sessions)
         for each in self._overlays:
             if each.layout.schema.fence is not None or not each.share(effects):
                 return None

@@ -33,13 +33,13 @@ from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import ConstraintError, GlobalKeyError, RowsRejectedError, TransactionTooLargeError
 from crescando.expressions.values.fitting import fitted_column, fitted_value
+from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.deferral import ALL_ROWS, ConstraintName, Deferral, current_keys
 from crescando.transactions.layout import FEW, TableLayout, Values, projector
-from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.overlay import Mark, Overlay, RowChange
 from crescando.transactions.probes import probe_of
 from crescando.transactions.units import units_of
@@ -362,9 +362,11 @@ def _lock_vacated(overlay: Overlay, unique: Unique, changes: list[_NetChange], *
     and locked. Removing that duplicate needs no wait.
     """
     if (locker := overlay.locker) is not None:
-        for name in overlay.layout.lock_names(unique.key, _moved(overlay, unique.key, changes)):
-            if not locker.try_acquire(name, LockStrength.UPDATE) and waits:
-                yield from locker.acquire(name, LockStrength.UPDATE)
+        names = overlay.layout.lock_names(unique.key, _moved(overlay, unique.key, changes))
+        if waits:
+            yield from locker.acquire_all(names, LockStrength.UPDATE)
+        else:
+            yield from locker.attempt(names, LockStrength.UPDATE, skips=True)
 
 
 def _verify_uniques(keys: Iterable[tuple[Overlay, Unique, list[Values]]]) -> Steps[None]:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import LockedRow, Locker
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Term
@@ -32,7 +33,6 @@ from crescando.transactions.layout import (
     shifted,
 )
 from crescando.transactions.locking_overlay import LISTED_MAX
-from crescando.transactions.locks import LockedRow, Locker
 from crescando.transactions.lookups import Found
 from crescando.transactions.moves import Trails
 from crescando.transactions.overlay import FETCHES_MAX, KeylessOverlay, LocalRows, Mark, RowChange, exclude
@@ -113,12 +113,11 @@ class KeylessLockingOverlay(KeylessOverlay):
 
     def _lock_until_wait(self, identities: Sequence[Values], strength: LockStrength) -> Steps[int]:
         """Lock rows in order, and return how many. It stops after a wait, since they may have moved."""
-        yield from self.locker.examine(names := self._names(identities))
-        for n_locked, name in enumerate(names, 1):
-            if not self.locker.try_acquire(name, strength):
-                yield from self.locker.acquire(name, strength)
-                return n_locked
-        return len(identities)
+        names = self._names(identities)
+        if (n_free := len((yield from self.locker.attempt(names, strength)))) == len(names):
+            return n_free
+        yield from self.locker.acquire(names[n_free], strength)
+        return n_free + 1
 
     def _lock_found(
         self, where: Term | None, parameters: Values, strength: LockStrength

@@ -46,11 +46,11 @@ from crescando.engine.statement.shape import (
 )
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.parameters import literal_type
+from crescando.memory.row_memory import claim_rows
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.infallible import fixed_columns
-from crescando.transactions.row_memory import claim_rows
 from crescando.types import FULL_RING, KeyRange
 
 Name = tuple[int, tuple[int, ...], tuple[Any, ...]]

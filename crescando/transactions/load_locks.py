@@ -19,12 +19,14 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
+from crescando.client.locks.foreign import Locks, locks_of_others, only_locked
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import Name, Values, inputs_of, layout_of, projector
-from crescando.transactions.locks import Locker, LockTable
 from crescando.transactions.lookups import Lookup
 from crescando.transactions.rounds import Rounds
 from crescando.transactions.table_locks import LockMode, TableLocks
@@ -140,9 +142,11 @@ class LoadLocks:
                 locker.end_load()  # The commit would wait for that transaction, which may lock further rows.
                 yield from self._tables.await_writable(fenced[0])
                 continue
-            busy = []
+            busy, locks = [], dict[int, Locks]()
             for claim in claims:
-                busy += [(lock, claim.strength) for lock in (yield from self._conflicts(claim))]
+                if (table := claim.table.shared_id) not in locks:
+                    locks[table] = yield from locks_of_others(locker, table)
+                busy += [(lock, claim.strength) for lock in (yield from self._conflicts(claim, locks[table]))]
             if not busy:
                 return
             locker.end_load()
@@ -162,14 +166,11 @@ class LoadLocks:
             if key.table in tables:
                 yield _Claim(key.columns, tables[key.table], key.references, LockStrength.KEY_SHARE)
 
-    def _conflicts(self, claim: _Claim) -> Steps[list[Name]]:
+    def _conflicts(self, claim: _Claim, locks: Locks) -> Steps[list[Name]]:
         """Return the locks of a claim that conflict with other transactions', in the order of the rows."""
         layout = layout_of(self.dispatcher, claim.table)
-        if not self._table.counts.get(layout.shared_id):
-            return []
-        with self._table.mutex:
-            names = (name for name in self._table.holders if name[0] == layout.shared_id)
-            held = {name for name in names if self._table.blockers(self._locker, name, claim.strength)}
+        weakest = LockStrength.UPDATE - claim.strength
+        held = {name for name, holders in locks.items() if max(holders.values()) >= weakest}
         name_of, busy = layout.lock_namer(claim.target), dict[Name, Values]()
         for values in self._values(claim.key) if held else ():
             if (name := name_of(values)) in held:
@@ -178,7 +179,7 @@ class LoadLocks:
         if not (is_new_key and self._plan.write == "insert"):
             return list(busy)
         # An insert does not wait for an existing row that is only locked.
-        if locked := [key for name, key in busy.items() if self._locker.is_only_locked(name, key)]:
+        if locked := (yield from only_locked(self._locker, list(busy.items()))):
             for key in (yield from self._existing(locked)):
                 del busy[name_of(key)]
         return list(busy)

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from crescando.client.execution.dispatcher import Dispatcher, Party
+from crescando.client.locks.table import LockTable
+from crescando.locking.modes import LockMode
+from crescando.locking.queues import NEW_OBJECTS, LoggedWait, NameWait, TableWait
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import Name
-from crescando.transactions.locks import LockTable, NameWait, TableWait
-from crescando.transactions.table_locks import NAMES, LockMode
 
 _ROW_MODES = LockMode.ACCESS_SHARE, LockMode.ROW_SHARE, LockMode.EXCLUSIVE, LockMode.ACCESS_EXCLUSIVE
 """The mode that stands for each `LockStrength`, as in PostgreSQL."""
@@ -46,29 +47,32 @@ def list_locks(root: Dispatcher, sessions: Mapping[int, Dispatcher]) -> dict[int
     found = {n: Holder() for n in sessions}
     with table.mutex:
         # Not hashes, which would reveal keys to a login that cannot read them.
-        numbers = {name: n for n, name in enumerate(table.waits, 1)}
-        for key, modes in table.table_holders.items():
+        numbers = {name: n for n, name in enumerate(table.queues.name_waits, 1)}
+        for key, modes in table.queues.table_holders.items():
             for mode, lockers in modes.items():
                 for party in {each.party for each in lockers} & ids.keys():
                     found[ids[party]].held.add(_relation(key, mode))
         for name, number in numbers.items():
-            for locker, strength in table.holders.get(name, {}).items():
+            for locker, strength in table.queues.holders.get(name, {}).items():
                 if locker.party in ids and (lock := _lock(name, strength, number)):
                     found[ids[locker.party]].held.add(lock)
         for party, n in ids.items():
             found[n].awaited = _awaited(party, numbers)
             if party.wait is not None:
-                found[n].blockers = {ids[x.party] for x in table.awaited_by(party.wait) if x.party in ids}
+                found[n].blockers = {
+                    ids[x.party] for x in table.queues.awaited_by(party.wait) if x.party in ids
+                }
     return found
 
 
 def _awaited(party: Party, numbers: Mapping[Name, int]) -> Lock | None:
-    wait, polled = party.wait, party.table_request
+    wait = party.wait
     if isinstance(wait, TableWait):
         return _relation(wait.table, wait.mode)
     if isinstance(wait, NameWait):
         return _lock(wait.name, wait.strength, numbers.get(wait.name, 0))
-    return _relation(*polled) if polled else None
+    table = wait.context.table if isinstance(wait, LoggedWait) else None
+    return None if table is None else _relation(table.id, LockMode.ROW_EXCLUSIVE)
 
 
 def _relation(table: int, mode: int) -> Lock:
@@ -76,6 +80,6 @@ def _relation(table: int, mode: int) -> Lock:
 
 
 def _lock(name: Name, strength: LockStrength, number: int) -> Lock | None:
-    if name[0] == NAMES or name[1]:
+    if name[0] == NEW_OBJECTS or name[1]:
         return Lock("tuple" if name[1] else "object", name[0], _ROW_MODES[strength], number)
     return None

@@ -12,6 +12,8 @@ from typing import Any
 from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.foreign import only_locked
+from crescando.client.locks.locker import LockedRow, Locker
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
 from crescando.engine.write_results import Count
@@ -22,7 +24,6 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.effects import Effects
 from crescando.transactions.layout import Name, TableLayout, Values
-from crescando.transactions.locks import LockedRow, Locker
 from crescando.transactions.lookups import Found, Lookup
 from crescando.transactions.moves import Trail
 from crescando.transactions.overlay import KeyedOverlay, LocalRows, Overlay, RowChange, are_same, exclude
@@ -121,29 +122,35 @@ class LockingOverlay(KeyedOverlay):
     def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """See `Overlay.lock`. The statement releases a new value that it does not store."""
         listed = list(values)
-        yield from self.locker.examine(names := self.layout.lock_names(columns, listed))
-        for each, name in zip(listed, names, strict=True):
-            before = self.locker.held.get(name)
-            yield from self.locker.acquire(name, strength)
-            if strength is LockStrength.NO_KEY_UPDATE and (before is None or before < strength):
-                self._tentative.append((columns, each, name, before))
+        names = self.layout.lock_names(columns, listed)
+        if strength is LockStrength.NO_KEY_UPDATE:
+            for each, name in zip(listed, names, strict=True):
+                if (before := self.locker.held.get(name)) is None or before < strength:
+                    self._tentative.append((columns, each, name, before))
+        yield from self.locker.acquire_all(names, strength)
 
     def claim(
-        self, keys: Iterable[Values], strength: LockStrength = LockStrength.NO_KEY_UPDATE
+        self,
+        keys: Iterable[Values],
+        strength: LockStrength = LockStrength.NO_KEY_UPDATE,
+        *,
+        waits: bool = True,
     ) -> Steps[None]:
-        """Lock rows or their absence, and fetch them."""
+        """Lock rows or their absence, and fetch them. Unless it `waits`, it stops at the first busy one."""
         locker, layout, unknown = self.locker, self.layout, []
         listed = sorted(set(keys))  # One order avoids deadlocks between statements on several rows.
-        yield from locker.examine(names := self._names(listed))
-        for key, name in zip(listed, names, strict=True):
-            before, passed = locker.held.get(name), None
-            if not locker.try_acquire(name, strength):
-                passed = yield from locker.acquire(name, strength)
+        names = self._names(listed)
+        strengths, passed_rows = list(map(locker.held.get, names)), {}
+        if waits:
+            passed_rows = yield from locker.acquire_all(names, strength)
+        else:
+            del listed[len((yield from locker.attempt(names, strength))) :]
+        for key, name, before in zip(listed, names, strengths, strict=False):
             if before is None or before < strength:
                 self._tentative.append(((), key, name, before))
             if key in self._locked or key in self._rows:
                 continue
-            if passed is not None and passed.layout is layout:
+            if (passed := passed_rows.get(name)) is not None and passed.layout is layout:
                 self._keep(key, name, passed.written.get(key, passed.found), passed.position)
             else:
                 unknown.append((key, name))
@@ -292,6 +299,8 @@ class LockingOverlay(KeyedOverlay):
         keys, where = self.layout.named_keys(request)
         if keys is None:
             return request.shape.where, (yield from self._found(request, strength))
+        if self.locker.is_central(self.layout.shared_id):  # Otherwise each row would count as contended.
+            yield from self.claim(keys, strength, waits=False)
         claimed = yield from self._worth_waiting_for(keys, where, request.parameters)
         yield from self.claim(claimed, strength)
         if len(claimed) < len(keys) and self._lacks_any(claimed):  # It may now have one of the other keys.
@@ -404,10 +413,16 @@ class LockingOverlay(KeyedOverlay):
 
     def claim_absent(self, keys: Sequence[Values]) -> Steps[None]:
         """See `Overlay.claim_absent`. It does not wait for a row that others have locked but not written."""
-        locker, locked = self.locker, list[Values]()
-        for key, name in zip(keys, self._names(keys), strict=True):
-            if locker.is_contended(name) and locker.is_only_locked(name, key):
-                locked.append(key)
+        locker, pairs = self.locker, zip(self._names(keys), keys, strict=True)
+        if is_central := locker.is_central(self.layout.shared_id):
+            yield from self.claim(keys, waits=False)
+        contended = [
+            (name, key)
+            for name, key in pairs
+            if locker.is_contended(name)
+            and not (is_central and locker.held.get(name, -1) >= LockStrength.NO_KEY_UPDATE)
+        ]
+        locked = yield from only_locked(locker, contended)
         if unknown := [key for key in dict.fromkeys(locked) if not self.has_read(key)]:
             found = yield from self.look_up(self._by_key, unknown)
             self._base.update((key, found[key][0] if key in found else None) for key in unknown)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
 from crescando.errors import (
     ConflictError,
     LockNotAvailableError,
@@ -16,7 +18,7 @@ from crescando.errors import (
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
-from crescando.transactions.layout import Values, layout_of
+from crescando.transactions.layout import Name, Values, layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.overlay import Overlay, are_same
 from crescando.transactions.reads import ReadSet
@@ -51,9 +53,7 @@ def lock_rows(
     is_ordered: bool,
 ) -> Steps[tuple[list[int], set[StoredRow]]]:
     """Lock the first `n_wanted` available rows; return their indexes and the stored rows now locked."""
-    yield from _examine(work, tables, rows)
-    available = (at for at, row in enumerate(rows) if _is_available(work, tables, row))
-    chosen, held = list(islice(available, n_wanted and min(n_wanted, len(rows)))), set[StoredRow]()
+    chosen, held = (yield from _available(work, tables, rows, n_wanted)), set[StoredRow]()
     if is_ordered:
         parts = [part for at in chosen for part in rows[at]]
         if not (yield from _lock_in_order(work, tables, parts)):
@@ -71,15 +71,6 @@ def lock_rows(
     return chosen, held
 
 
-def _examine(
-    work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], rows: Sequence[Sequence[StoredRow]]
-) -> Steps[None]:
-    assert work.locker is not None
-    for number, (schema, _) in enumerate(tables) if work.rounds.locks.implicit else ():
-        layout, keys = layout_of(work.home, schema), (key for row in rows for at, key in row if at == number)
-        yield from work.locker.examine(layout.lock_names(layout.identity, keys))
-
-
 def _lock_in_order(
     work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], rows: Sequence[StoredRow]
 ) -> Steps[bool]:
@@ -91,31 +82,63 @@ def _lock_in_order(
     assert locker is not None
     layouts = [layout_of(work.home, schema) for schema, _ in tables]
     namers = [each.lock_namer(each.identity) for each in layouts]
-    for number, identity in rows:
-        schema, lock = tables[number]
-        if not locker.try_acquire(namers[number](identity), lock.strength):
-            locked = yield from work.overlay_of(schema).lock_rows([identity], lock.strength)
+    for number, group in groupby(rows, itemgetter(0)):
+        (schema, lock), identities, at = tables[number], [identity for _, identity in group], 0
+        names = list(map(namers[number], identities))
+        while (at := at + len((yield from locker.attempt(names[at:], lock.strength)))) < len(names):
+            locked = yield from work.overlay_of(schema).lock_rows([identities[at]], lock.strength)
             if not (locked or schema.declared_key):
                 return False
+            at += 1
     return True
+
+
+def _available(
+    work: Workspace,
+    tables: Sequence[tuple[TableSchema, RowLock]],
+    rows: Sequence[Sequence[StoredRow]],
+    n_wanted: int | None,
+) -> Steps[list[int]]:
+    """Take the locks that must not wait; return the first `n_wanted` rows that SKIP LOCKED does not omit."""
+    locker, n_wanted = work.locker, len(rows) if n_wanted is None else min(n_wanted, len(rows))
+    assert locker is not None
+    layouts = {at: layout_of(work.home, schema) for at, (schema, lock) in enumerate(tables) if lock.wait}
+    namers = {number: each.lock_namer(each.identity) for number, each in layouts.items()}
+    parts = [[(number, namers[number](key)) for number, key in row if number in namers] for row in rows]
+    if not (namers and n_wanted):
+        return list(range(n_wanted))
+    if len(namers) == 1 and all(parts):  # One request to the manager suffices.
+        ((schema, lock),), names = (tables[each] for each in namers), [name for ((_, name),) in parts]
+        skips = lock.wait != "nowait"
+        taken = yield from locker.attempt(names, lock.strength, skips=skips, n_wanted=n_wanted, is_final=True)
+        if len(taken) < n_wanted and not skips:
+            raise _not_available(schema)
+        return taken
+    chosen: list[int] = []
+    for at, row in enumerate(parts):
+        if len(chosen) == n_wanted:
+            break
+        if (yield from _is_available(locker, tables, row)):
+            chosen.append(at)
+    return chosen
 
 
 def _is_available(
-    work: Workspace, tables: Sequence[tuple[TableSchema, RowLock]], row: Sequence[StoredRow]
-) -> bool:
-    """Take those locks of a row that must not wait; return False if SKIP LOCKED omits it."""
-    locker = work.locker
-    assert locker is not None
+    locker: Locker, tables: Sequence[tuple[TableSchema, RowLock]], row: Sequence[tuple[int, Name]]
+) -> Steps[bool]:
     mark = locker.mark()
-    for number, identity in row:
+    for number, name in row:
         schema, lock = tables[number]
-        layout = layout_of(work.home, schema)
-        if lock.wait and not locker.try_acquire(layout.lock_namer(layout.identity)(identity), lock.strength):
+        if not (yield from locker.attempt([name], lock.strength, is_final=lock.wait == "nowait")):
             if lock.wait == "nowait":
-                raise LockNotAvailableError(f'could not obtain lock on row in relation "{schema.name}"')
+                raise _not_available(schema)
             locker.revert(mark)
             return False
     return True
+
+
+def _not_available(table: TableSchema) -> LockNotAvailableError:
+    return LockNotAvailableError(f'could not obtain lock on row in relation "{table.name}"')
 
 
 def _require_unchanged(

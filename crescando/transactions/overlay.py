@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import count
+from itertools import count, groupby
+from operator import itemgetter
 from typing import Any
 
 from msgspec.msgpack import encode
@@ -23,6 +24,7 @@ from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.local_rows import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
 from crescando.engine import guard
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
@@ -31,6 +33,7 @@ from crescando.engine.statement.row_errors import LargeResultError, read_failed,
 from crescando.engine.statement.shape import Aggregate, Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
+from crescando.memory.row_memory import claim_rows
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
@@ -50,10 +53,8 @@ from crescando.transactions.layout import (
     lock_order,
     projector,
 )
-from crescando.transactions.locks import Locker
 from crescando.transactions.moves import Moves
 from crescando.transactions.reads import ReadSet, RecordedRead
-from crescando.transactions.row_memory import claim_rows
 from crescando.transactions.sender import Sender
 from crescando.transactions.write_paths import LargeWriteError
 from crescando.types import FULL_RING
@@ -183,10 +184,7 @@ class Overlay:
     def lock(self, columns: Key, values: Iterable[Values], strength: LockStrength) -> Steps[None]:
         """Lock values of a unique key, if the transaction takes locks."""
         if self.locker is not None:
-            yield from self.locker.examine(names := self.layout.lock_names(columns, values))
-            for name in names:
-                guard.check()
-                yield from self.locker.acquire(name, strength)
+            yield from self.locker.acquire_all(self.layout.lock_names(columns, values), strength)
 
     def lock_rows(self, keys: Sequence[Values], strength: LockStrength) -> Steps[Sequence[Values]]:
         """Lock rows by their identity until the end of the transaction, and return those that it holds."""
@@ -215,12 +213,11 @@ class Overlay:
                 if columns == self.layout.identity:
                     return
             names = self._names((yield from self._identities_with(columns, values)))
-            busy = next((each for each in names if not locker.try_acquire(each, strength)), None)
-            if busy is None:
+            if (n_free := len((yield from locker.attempt(names, strength)))) == len(names):
                 locker.weaken({name: before for name, before in awaited.items() if name not in names})
                 return
             locker.revert(mark)
-            awaited = {busy: locker.held.get(busy)}
+            awaited = {(busy := names[n_free]): locker.held.get(busy)}
             yield from locker.acquire(busy, strength)
 
     def _identities_with(self, columns: Key, values: Sequence[Values]) -> Steps[list[Values]]:
@@ -268,10 +265,8 @@ class Overlay:
                     yield from locker.acquire(name, strength)
         if len(new) > 1:  # The order in which storage has returned the rows depends on their placement.
             new.sort(key=lambda each: lock_order(each[0]))
-            yield from locker.examine([name for _, name, _ in new])
-        for _, name, strength in new:
-            if not locker.try_acquire(name, strength):
-                yield from locker.acquire(name, strength)
+        for strength, group in groupby(new, itemgetter(2)):
+            yield from locker.acquire_all([name for _, name, _ in group], strength)
 
     def end_statement(self, *, has_failed: bool) -> None:
         """Called after each statement of a transaction that takes locks."""
@@ -576,12 +571,11 @@ class Overlay:
                 and type(after) is tuple
                 and layout.strength_of(stored, after) is LockStrength.UPDATE
             )
-            busy = next((each for each in names if not locker.try_acquire(each, LockStrength.UPDATE)), None)
-            if busy is None:
+            if (n_free := len((yield from locker.attempt(names, LockStrength.UPDATE)))) == len(names):
                 return request, changes
             self.revert(mark)
             locker.revert(locks)
-            yield from locker.acquire(busy, LockStrength.UPDATE)
+            yield from locker.acquire(names[n_free], LockStrength.UPDATE)
 
     def _evaluate(self, request: Request) -> Steps[tuple[Request, list[RowChange]]]:
         """Return an update or delete as the commit must send it, and its changes."""

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.table import LockTable
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
@@ -26,7 +27,6 @@ from crescando.schema import DataType, TableSchema
 from crescando.scopes import merged
 from crescando.transactions.fences import fence_guards, written_keys
 from crescando.transactions.layout import TableLayout, layout_of
-from crescando.transactions.locks import LockTable
 from crescando.transactions.reads import ReadSet, digest_of
 from crescando.transactions.sender import Sender
 
@@ -83,7 +83,7 @@ def passage_for(
         if table.id in held:
             continue
         layout, own = layout_of(session, table), [each for each in writes if each.shape.table == table.id]
-        sees_locks = session.locking.is_default and table.id in LockTable.of(session).implicit
+        sees_locks = session.locking.is_default and LockTable.of(session).sees_implicit(table)
         for fence in filter(None, (table.fence, None if sees_locks else table.fence.reserved)):
             if (guards := fence_guards(layout, fence, own, seeds())) is None:
                 return None

@@ -11,14 +11,12 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from crescando._clock import time
-from crescando.client.execution.locks import pauses, report_wait
+from crescando.client.execution.locks import locked_table
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind, Parameter, Shape
 from crescando.engine.validate import StaleShape, validate_shape
 from crescando.errors import (
     ClosedError,
-    ConflictError,
     CountUnknownError,
     InvariantError,
     RefusedError,
@@ -38,15 +36,14 @@ from crescando.transactions.commit import (
 )
 from crescando.transactions.reads import RecordedRead
 from crescando.transactions.sender import Sender
+from crescando.transactions.table_locks import TableLocks
 from crescando.types import KeyRange
-
-LOCK_WAIT_S = 10.0
-"""How long a commit waits for another transaction's table lock. The limit also resolves deadlocks."""
 
 
 def publish_steps(
     sender: Sender,
     owner: int,
+    table_locks: TableLocks,
     tables: Sequence[TableSchema],
     dropped: Sequence[int],
     reads: Sequence[RecordedRead],
@@ -72,7 +69,7 @@ def publish_steps(
     elif writes:
         check_size(writes, backend.request_bytes_max)
         _check_shapes(writes, tables)
-        yield from _lock(sender, owner, others)
+        yield from _lock(sender, owner, table_locks, others)
         yield from _validate(sender, reads, locks)
         request = backend.publication(owner, tables, dropped, writes)
         return (yield from _send(sender, request, tables, on_sent))
@@ -97,8 +94,8 @@ def _check_shapes(writes: Sequence[Request], tables: Sequence[TableSchema]) -> N
             raise InvariantError(f"a write does not fit the new definition of its table: {error}") from None
 
 
-def _lock(sender: Sender, owner: int, requests: Sequence[Request]) -> Steps[None]:
-    backend, waits, end_s = sender.home.backend, pauses(sender.home), time.monotonic() + LOCK_WAIT_S
+def _lock(sender: Sender, owner: int, locks: TableLocks, requests: Sequence[Request]) -> Steps[None]:
+    backend = sender.home.backend
     while tables := current_tables(sender, requests):
         sender.check_running()
         done = backend.stage(owner, [(each.id, each.version) for each in tables])
@@ -109,11 +106,11 @@ def _lock(sender: Sender, owner: int, requests: Sequence[Request]) -> Steps[None
         except RefusedError as error:
             if not is_contention(error):
                 raise
-            if time.monotonic() >= end_s:
-                raise ConflictError(f"the transaction had no effect: {error.reason}") from None
-        report_wait(backend, tables)
-        yield next(waits)
+            refusal = error.reason
         yield backend.refresh_catalog()
+        if (obstacle := locked_table(backend.catalog(), refusal)) is not None:
+            yield from locks.await_change(obstacle)
+            yield backend.refresh_catalog()
 
 
 def _validate(sender: Sender, reads: Sequence[RecordedRead], locks: Sequence[HeldLock]) -> Steps[None]:

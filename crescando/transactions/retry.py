@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from crescando._clock import time
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
+from crescando.client.locks.table import LastingDeadlockError
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-BACKOFF_S, BACKOFF_MAX_S = 0.002, PAUSE_S_MAX
+BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
 """Upper bound of the random backoff after the first conflict, and the limit up to which it doubles."""
 
 WATCH_S = 0.02
@@ -111,8 +111,6 @@ class RetryPolicy:
         named no isolation level, the next one reads a snapshot, which cannot conflict unless that attempt
         writes.
         """
-        from crescando.transactions.locks import LastingDeadlockError
-
         try:
             self.left_s()
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()

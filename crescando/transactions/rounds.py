@@ -23,6 +23,7 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.table import LockTable
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.errors import (
     ClosedError,
@@ -37,7 +38,6 @@ from crescando.transactions.commit import commit_request, position_of
 from crescando.transactions.effects import Effects
 from crescando.transactions.interrupts import run_uninterrupted
 from crescando.transactions.layout import FEW, TableLayout, Values, coalesced
-from crescando.transactions.locks import LockTable
 from crescando.transactions.lookups import Found, Lookup
 from crescando.transactions.moves import Trails
 from crescando.types import NO_POSITION, Position
@@ -211,6 +211,8 @@ class Rounds:
         rows: dict[TableLayout, dict[Values, Values | None]] = {}
         inserts: dict[TableLayout, list[Request]] = {}
         for each in commits:
+            if each.locker.error is not None:
+                raise ConflictError(CONFLICT_MESSAGE)
             for lookup, found in each.expected:
                 merged, layout = expected.setdefault(lookup, {}), lookup.layout
                 written = rows[layout] if layout in rows and lookup is layout.lookups.get("key") else {}

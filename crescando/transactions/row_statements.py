@@ -24,13 +24,13 @@ from crescando.engine.scalar.terms import prepare_assignment, prepare_term
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind, Row, Shape, column_of
 from crescando.engine.write_results import Count
+from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.sql.tree import LockStrength
 from crescando.transactions.blind_updates import BlindUpdates
 from crescando.transactions.enforcement import Tables
 from crescando.transactions.infallible import is_total
 from crescando.transactions.layout import Name, TableLayout, Values, projector
-from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.lookups import Lookup
 from crescando.transactions.overlay import Overlay
@@ -92,7 +92,7 @@ class _Statement:
             if (
                 old
                 and None not in old
-                and (self._is_referenced or not locker.try_acquire(name_of(old), _UPDATE))
+                and (self._is_referenced or not (yield from locker.take_free(name_of(old), _UPDATE)))
             ):
                 return False
             if (
@@ -100,7 +100,7 @@ class _Statement:
                 and None not in new
                 and (
                     overlay.has_local(lookup, new)
-                    or not locker.try_acquire(name_of(new), _NO_KEY_UPDATE)
+                    or not (yield from locker.take_free(name_of(new), _NO_KEY_UPDATE))
                     or (yield from overlay.probed(lookup, new))
                 )
             ):
@@ -130,7 +130,7 @@ class _Statement:
             return True
         if not parent.locker.try_lock_table(schema.id, LockMode.LOCKED_ROWS):
             return False
-        if not parent.locker.try_acquire(name_of(values), _KEY_SHARE):
+        if not (yield from parent.locker.take_free(name_of(values), _KEY_SHARE)):
             return False
         stored = yield from parent.probed(lookup, values)
         parent.is_used = True
@@ -138,9 +138,8 @@ class _Statement:
             return False
         if key.references == schema.declared_key:
             return True
-        return bool(
-            parent.locker.try_acquire(parent.layout.lock_namer(schema.declared_key)(row_key), _KEY_SHARE)
-        )
+        row_name = parent.layout.lock_namer(schema.declared_key)(row_key)
+        return bool((yield from parent.locker.take_free(row_name, _KEY_SHARE)))
 
     def _counts(self, before: Values | None, after: Values | None) -> tuple[Count]:
         n_rows = int(before is not None or after is not None)
@@ -192,7 +191,7 @@ class ByKey(_Statement):
         name, mark, strength, passed = self._name(key), locker.mark(), self._strength or strength, None
         if locker.lenders and (name in locker.held or (strength is None and locker.is_contended(name))):
             return None
-        if strength is not None and not locker.try_acquire(name, strength):
+        if strength is not None and not (yield from locker.take_free(name, strength)):
             borrows = self._can_borrow and (is_alone or self._is_blind)
             if locker.lenders and not borrows:
                 return None
@@ -231,7 +230,7 @@ class ByKey(_Statement):
                     if type(value) is Cause:
                         return None
                 after = tuple(values)
-            if self._unique and not locker.try_acquire(name, self._layout.strength_of(row, after)):
+            if self._unique and not (yield from locker.take_free(name, self._layout.strength_of(row, after))):
                 return None
             if self._has_constraints and not (yield from self._is_valid(overlay, row, after, tables)):
                 return None
@@ -283,7 +282,9 @@ class Insert(_Statement):
         row, locker, key = self._complete((*given.values, None))[:-1], overlay.locker, None
         if self._key is not None:
             name = self._name(key := self._key(row))
-            if (locker.lenders and name in locker.held) or not locker.try_acquire(name, _NO_KEY_UPDATE):
+            if (locker.lenders and name in locker.held) or not (
+                yield from locker.take_free(name, _NO_KEY_UPDATE)
+            ):
                 return None
             if (yield from overlay.row(key, name, None)) is not None:
                 return None

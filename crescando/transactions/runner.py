@@ -14,6 +14,7 @@ from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.merge import Resent
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
@@ -36,7 +37,6 @@ from crescando.transactions.enforcement import Write
 from crescando.transactions.layout import layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
 from crescando.transactions.locking_reads import read_locked
-from crescando.transactions.locks import Locker
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.overlay import Mark, Overlay
 from crescando.transactions.read_point import Repeats

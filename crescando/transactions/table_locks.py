@@ -1,4 +1,4 @@
-"""PostgreSQL's table locks among the sessions of one client, and waits for the locks of other clients.
+"""PostgreSQL's table locks, and the waits of transactions for the locks in the catalog.
 
 The locks of DDL and of LOCK have a `Locker` of their own, because an idle transaction keeps them. Those of
 writes and of locking queries end with the row locks. Other queries take none, and never wait.
@@ -6,31 +6,25 @@ writes and of locking queries end with the row locks. Other queries take none, a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import closing
-from typing import TYPE_CHECKING
 
-from crescando._clock import time
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import pauses, report_wait, result_steps
+from crescando.client.execution.locks import result_steps
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.table import LockTable
 from crescando.errors import DeadlockError, LockNotAvailableError, ReadCancelledError
+from crescando.locking.messages import Space, TableState
+from crescando.locking.modes import LockMode as LockMode
+from crescando.locking.modes import LockStrength
+from crescando.locking.queues import NEW_OBJECTS
 from crescando.schema import TableSchema
-from crescando.sql.tree import LockStrength
-from crescando.transactions.lock_modes import LockMode as LockMode
-
-if TYPE_CHECKING:
-    from crescando.transactions.locks import Locker
-
-REMOTE_WAIT_S = 30.0
-"""How long a holder of table locks waits for another client's. No client can see a deadlock between them."""
 
 PATIENCE_S = 5.0
 """How long a large write waits for a table's transactions, whose rows it may not even need."""
-
-NAMES = -2
-"""Stands for a table id in the locks on the names of new objects."""
 
 
 class TableLocks:
@@ -39,15 +33,10 @@ class TableLocks:
     They are `is_lasting` if they stay while a write is retried, so that a retry cannot resolve a deadlock.
     """
 
-    has_fences = False
-    """Whether the transaction has fenced tables, for which other clients may wait."""
-
     def __init__(self, session: Dispatcher, rows: Locker | None, *, is_lasting: bool = False) -> None:
-        from crescando.transactions.locks import Locker, LockTable
-
         self._session = session
         self._locker = Locker(LockTable.of(session), session.locking, rows.party if rows else session.party)
-        self._locker.is_lasting = is_lasting
+        self._locker.is_lasting, self._locker.principal = is_lasting, rows
         self._locker.begin()  # An idle holder keeps these locks.
         self.mark, self.revert = self._locker.mark, self._locker.revert
 
@@ -55,7 +44,7 @@ class TableLocks:
         self, table: TableSchema, mode: LockMode, *, waits: bool = True, is_courteous: bool = False
     ) -> Steps[bool]:
         """Take a lock, and return whether that needed a wait. Later requests pass one that `is_courteous`."""
-        if not (waits or self._locker.try_lock_table(table.shared_id, mode)):
+        if not (waits or (yield from self._locker.attempt_table(table.shared_id, mode))):
             raise unavailable(table)
         return (yield from self._locker.lock_table(table.shared_id, mode, is_courteous=is_courteous))
 
@@ -63,22 +52,20 @@ class TableLocks:
         self, catalog: Callable[[], Catalog], name: str, mode: LockMode, *, is_load: bool = False
     ) -> Steps[TableSchema | None]:
         """Lock the table that has a name, also if DDL replaces it meanwhile, and return it."""
-        from crescando.transactions.locks import LockTable
-
         locked, locks = None, LockTable.of(self._session)
         while (table := catalog().get(name)) is not None and table != locked:
             yield from self.acquire(table, mode)
             # A load ends by itself, and the caller can prepare its rows meanwhile.
             is_passable = table.fence is not None and table.fence.is_lasting and not is_load
-            if table.locked_by and table.id not in locks.loads and not is_passable:
+            if table.locked_by and not locks.queues.gatekeepers(table.id) and not is_passable:
                 yield from self.await_writable(table)
             locked = table
         return table
 
     def reserve(self, name: str) -> Steps[bool]:
-        """Lock the name of a new object, and return whether that needed a wait."""
-        is_free = self._locker.try_acquire((NAMES, (), (name,)), LockStrength.UPDATE)
-        yield from self._locker.acquire((NAMES, (), (name,)), LockStrength.UPDATE)
+        """Lock the name of a new object, and return whether that may have needed a wait."""
+        is_free = self._locker.try_acquire(lock := (NEW_OBJECTS, (), (name,)), LockStrength.UPDATE)
+        yield from self._locker.acquire(lock, LockStrength.UPDATE)
         return not is_free
 
     def await_free(self, table: TableSchema, mode: LockMode) -> Steps[bool]:
@@ -91,35 +78,20 @@ class TableLocks:
 
     def await_writable(self, table: TableSchema) -> Steps[None]:
         """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
-        from crescando.transactions.locks import LockTable, lock_timeout
-
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
-        backend, timeout_s = self._session.unordered.backend, self._session.locking.timeout_s
-        waits, start_s = pauses(self._session), time.monotonic()
+        backend = self._session.unordered.backend
         while (
             table.locked_by and (yield from result_steps(backend.refresh_catalog())).get(table.name) == table
         ):
-            report_wait(backend, [table])
-            implicit = LockTable.of(self._session).implicit.get(table.id)
-            if implicit is not None and implicit.holder.party is not self._locker.party:
-                yield from implicit.await_change(
-                    self._locker, lambda: backend.catalog().get(table.name) != table
-                )
-                waits, start_s = pauses(self._session), time.monotonic()
-            waited_s = time.monotonic() - start_s
-            if timeout_s and waited_s >= timeout_s:
-                raise lock_timeout()
-            holds_others = self.has_fences or any(held != table.id for held, _ in self._locker.tables)
-            if waited_s >= REMOTE_WAIT_S and holds_others:
-                raise DeadlockError(
-                    f"possible deadlock: another client has kept {table.name!r} locked for "
-                    f"{REMOTE_WAIT_S:g} s; run the transaction again"
-                )
-            self._locker.party.table_request = table.id, LockMode.ROW_EXCLUSIVE
-            try:
-                yield next(waits)
-            finally:
-                self._locker.party.table_request = None
+            yield from self.await_change(table)
+
+    def await_change(self, table: TableSchema) -> Steps[None]:
+        """Wait until the catalog's lock on this version of a table has ended or changed."""
+        return self._locker.await_logged(TableState.of(table), table)
+
+    def own_logged(self, tables: Container[int]) -> None:
+        """See `Locker.own_logged`."""
+        self._locker.own_logged(tables)
 
     def cancel(self) -> None:
         """See `Locker.cancel`."""
@@ -130,18 +102,25 @@ class TableLocks:
         self._locker.close()
 
 
-def between_transactions(session: Dispatcher, table: TableSchema, send: Callable[[], None]) -> Steps[bool]:
+def between_transactions(
+    session: Dispatcher, table: TableSchema, send: Callable[[], None], sent: Pending
+) -> Steps[bool]:
     """Call `send` once no transaction has locked rows of a table; return False if that takes too long."""
-    from crescando.transactions.locks import LockTable
-
-    with closing(TableLocks(session, None)) as locks:
+    locks, lock_table = TableLocks(session, None), LockTable.of(session)
+    is_kept = False
+    try:
         session.unordered.backend.call_later(PATIENCE_S, locks.cancel)
         try:
             yield from locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE, is_courteous=True)
         except (DeadlockError, LockNotAvailableError, ReadCancelledError):
             return False
-        LockTable.of(session).send_unlocked([table.id], send)
+        with lock_table.mutex:
+            lock_table.send_unlocked([table.id], send)
+            # Only the reads of this client follow a write that is in flight.
+            is_kept = not lock_table.queues.may_write_unlocked(Space(table.id, is_relation=True))
         return True
+    finally:
+        sent.add_done_callback(locks.close) if is_kept else locks.close()
 
 
 def await_sequence(session: Dispatcher, host: TableSchema) -> Steps[None]:

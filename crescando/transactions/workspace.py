@@ -17,6 +17,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
+from crescando.client.locks.locker import Locker
 from crescando.errors import (
     ConflictError,
     ReadCancelledError,
@@ -35,7 +36,6 @@ from crescando.transactions.enforcement import Enforcement
 from crescando.transactions.keyless_locking import KeylessLockingOverlay
 from crescando.transactions.layout import layout_of
 from crescando.transactions.locking_overlay import LockingOverlay
-from crescando.transactions.locks import Locker
 from crescando.transactions.lookups import Lookup
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.mode import Mode
@@ -262,23 +262,25 @@ class Workspace:
         if self.forks is not None:
             schema = self.forks.current(schema)
         has_waited = yield from self.locker.lock_table(schema.id, mode)
-        if self.rounds.locks.loads:
+        if self.rounds.locks.queues.gates:
             has_waited |= yield from self.locker.await_load(schema.id)
         # Later statements could need what a fence protects, and the commit must not find their rows changed.
         if is_locked := schema.locked_by is not None and schema.stops_transactions:
             yield from self.table_locks.await_writable(schema)
+        elif schema.fence is not None and schema.id not in self.rounds.locks.implicit:
+            yield from self.locker.sharers(schema.id)  # The reply shows whether `sees_implicit`.
         if (has_waited or is_locked) and self.catalog().get(schema.name) != schema:
             raise SchemaChanged
 
     def await_fence(self, writes: Sequence[Request]) -> Steps[None]:
         """Wait if another transaction's fence would stop the commit of some writes to one table.
 
-        Raises `SchemaChanged` after a wait. The rows that a transaction of this client has written need no
-        test here, since they have locks.
+        Raises `SchemaChanged` after a wait. The rows that a transaction with row locks has written need
+        no test here, since they have locks.
         """
         table = writes[0].schema
         assert table is not None
-        passage = passage_for(self.home, writes, compares=table.id not in self.rounds.locks.implicit)
+        passage = passage_for(self.home, writes, compares=not self.rounds.locks.sees_implicit(table))
         if self.sender.snapshot is None and (passage is None or not (yield from passage.is_open(self.home))):
             yield from self.table_locks.await_writable(table)
             raise SchemaChanged

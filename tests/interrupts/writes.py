@@ -11,8 +11,8 @@ import numpy as np
 import crescando
 from crescando import dbapi
 from crescando.client.execution.inserts import ROWS_MAX
+from crescando.client.locks.table import LockTable
 from crescando.errors import CrescandoError
-from crescando.transactions.locks import LockTable
 
 TABLES = (
     "CREATE TABLE accounts (id BIGINT PRIMARY KEY, n BIGINT)",
@@ -375,7 +375,7 @@ class Writer:
         found = {
             "statements": any(not x.done() for each in executors for x in [*each._queued, *each._commits]),
             "held writes": any(each._dispatcher.backend is not backend for each in self._sessions),
-            "row locks": any(LockTable.of(dispatcher).counts.copy().values()),
+            "row locks": any(LockTable.of(dispatcher).queues.counts.copy().values()),
             "table locks": any(each.locked_by for each in backend.stored_catalog().tables),
             "operations": backend.in_flight,
             "requests": backend._futures,

@@ -8,8 +8,8 @@ from itertools import count
 import pytest
 
 import crescando
+from crescando.client.locks.table import LockTable
 from crescando.transactions import interrupts, rounds
-from crescando.transactions.locks import LockTable
 from tests.scale import full_only, quick_cases, scaled
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = $1"

@@ -10,8 +10,10 @@ from unittest.mock import Mock
 import pytest
 
 import crescando
+from crescando.client.locks import locker
+from crescando.client.locks.table import LockTable
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
-from crescando.transactions import locking_overlay, locks, rounds, write_paths
+from crescando.transactions import locking_overlay, rounds, write_paths
 from crescando.transactions.forks.statement import ForkedChange
 from crescando.transactions.merging.errors import UnmergeableError
 from tests.scale import quick_cover
@@ -31,7 +33,7 @@ def store(opened):
     opened.sql("DELETE FROM accounts")
     opened.table("accounts").insert({"id": range(8), "euro": [100] * 8}).result()
     yield opened
-    assert not locks.LockTable.of(opened._dispatcher).holders
+    assert not LockTable.of(opened._dispatcher).queues.holders
 
 
 def balances(store):
@@ -236,11 +238,11 @@ def test_without_forks_a_large_write_and_a_truncation_are_validated_as_statement
     monkeypatch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
     monkeypatch.setattr(write_paths, "LARGE_ROWS", 3)
     monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
-    monkeypatch.setattr(locks, "LOCKS_MAX", 5)
+    monkeypatch.setattr(locker, "LOCKS_MAX", 5)
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")
         tx.sql("UPDATE accounts SET euro = euro + 1")
-        assert len(locks.LockTable.of(store._dispatcher).holders) == 8
+        assert len(LockTable.of(store._dispatcher).queues.holders) == 8
     assert balances(store) == [101] * 7 + [2]
     for statement in ("UPDATE accounts SET euro = 0", "TRUNCATE accounts, cards"):
         tx = store.begin(locks=True)

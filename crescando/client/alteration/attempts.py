@@ -4,31 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from crescando._clock import time
 from crescando._threads import Future
-from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import (
     Locked,
+    await_turn,
     await_unlocked,
     await_writers,
     current_waits,
     holding,
     interruptibly,
-    pauses,
-    report_wait,
+    locked_table,
     result_steps,
     try_lock_steps,
 )
 from crescando.client.futures.pending import Pending
-from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, timeout_error, wait
+from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
     LOCKED,
@@ -61,7 +58,7 @@ class SchemaChange:
         dispatcher.check_entry()
         self.dispatcher = dispatcher.unordered
         self.backend, self._what = self.dispatcher.backend, what
-        self._before_ddl, self._turns = dispatcher.before_ddl, LockTurns.of(dispatcher)
+        self._before_ddl, self._locks = dispatcher.before_ddl, LockTable.of(dispatcher)
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._deadline = Deadline(self._timeout_s)
         self._is_submitted = False
@@ -82,7 +79,7 @@ class SchemaChange:
 
     def run(self, attempt: Callable[[Catalog], None]) -> None:
         """Call `attempt` with the current catalog until it meets no contention."""
-        waits, obstacle = pauses(self.dispatcher), ""
+        obstacle = ""
         try:
             while True:
                 try:
@@ -99,7 +96,6 @@ class SchemaChange:
                     )
                     reason = error.reason
                 self._await_lock(reason)
-                self.result(next(waits))
         except (DeadlineError, SnapshotExpiredError) as error:
             # A pin reports a read that runs out of time as a replica that does not respond.
             if isinstance(error, SnapshotExpiredError) and self._deadline.left_s():
@@ -116,14 +112,20 @@ class SchemaChange:
     def _await_lock(self, refusal: str) -> None:
         """Wait as the SQL statement does for the lock, if any, that a refusal names."""
         current_waits().check()
-        for name, each in self.backend.catalog().items():
-            if each.locked_by and refusal.startswith(f"{LOCKED}: {name!r}"):
-                report_wait(self.backend, [each])
-                if each.blocks_writes:
-                    await_unlocked(each)
-                elif (for_table := current_waits().for_table) is not None:
-                    with self.beside_writers():
-                        interruptibly(for_table(each))
+        if (table := locked_table(self.backend.catalog(), refusal)) is None:
+            return
+        if (for_table := current_waits().for_table) is None:
+            self._await_turn(table)
+        elif table.blocks_writes:
+            await_unlocked(table)
+        else:
+            with self.beside_writers():
+                interruptibly(for_table(table))
+
+    def _await_turn(self, table: TableSchema) -> None:
+        check = current_waits().check
+        self._locks.wanted_tables.discard(table.id)
+        interruptibly(await_turn(self.dispatcher, table), lambda: check() if self.left_s else None)
 
     def announce(self, names: Iterable[str]) -> None:
         """Let the session's held writes finish, or its transaction object, before tables get new versions.
@@ -188,16 +190,14 @@ class SchemaChange:
     @contextmanager
     def locking(self, schemas: Iterable[TableSchema]) -> Iterator[Locked]:
         """Lock these versions of tables for a ``with`` block. Losing the lock counts as contention."""
-        tables, turns = list(schemas), self._turns
-        is_due = turns.is_due(tables) and self.dispatcher.draft is None
-        before = {each.name: 0.0 if is_due else turns.held_s(each) for each in tables}
-        if is_due:
-            # A random pause lets another session that waits for the table win at times.
-            over = Future[None]()
-            pause_s = QUIET_S * (1 + self.dispatcher.nonce()[0] / 255)
-            self.backend.call_later(pause_s, partial(resolve, over, None))
-            self.result(over)
-        held, start_s = self.wait(try_lock_steps(self.dispatcher, tables)), time.monotonic()
+        tables = list(schemas)
+        if self.dispatcher.draft is None:
+            # Successive changes would otherwise starve the writers that wait for them.
+            self._locks.open()
+            for each in tables:
+                if each.id in self._locks.wanted_tables and not each.locked_by:
+                    self._await_turn(each)
+        held = self.wait(try_lock_steps(self.dispatcher, tables))
         try:
             with holding(self.dispatcher, held):
                 try:
@@ -211,8 +211,6 @@ class SchemaChange:
                     raise
         finally:
             self._held = {}
-            held_s = time.monotonic() - start_s
-            turns.record({name: each + held_s for name, each in before.items()}, self.backend.catalog())
 
     def _has_lost(self, held: Locked, error: CrescandoError) -> bool:
         """Return whether an attempt failed without effect after its lock ended, as a pause can cause."""

@@ -49,7 +49,7 @@ from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
-from crescando.client.execution.locks import Locked, lock_steps, pauses, report_wait, unlock_steps
+from crescando.client.execution.locks import Locked, await_change, lock_steps, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
@@ -85,6 +85,9 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 T = TypeVar("T")
+
+RETRY_S = 0.1
+"""The pause before a validation is repeated whose replica has failed."""
 
 _NO_SUCH_LOCK = -1
 """A table version that never exists."""
@@ -432,7 +435,7 @@ class Load:
     ) -> Steps[LoadOutcome]:
         """Lock the tables, validate, commit and unlock; start over if the lock or a replica is lost."""
         dispatcher = self._dispatcher.unordered
-        waits, patience = pauses(dispatcher), None
+        patience = None
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
@@ -445,8 +448,9 @@ class Load:
                     raise LoadLostError(
                         f"{self._label('validation')} could not read its rows: {error}"
                     ) from None
-                patience = patience or Deadline(GIVE_UP_S)
-                yield next(waits)
+                patience, paused = patience or Deadline(GIVE_UP_S), Promise[None]()
+                dispatcher.backend.call_later(RETRY_S, partial(paused.set_result, None))
+                yield paused
             except Exception as error:
                 yield from unlock_steps(dispatcher, tables)
                 if not _needs_lock(error):
@@ -628,7 +632,6 @@ class Load:
         locked_version: int,
     ) -> Steps[WriteOutcome | None]:
         """Run one step of the commit; return None if the job has already committed this epoch."""
-        waits = pauses(self._dispatcher)
         while True:
             pending = self._submit_step(kind, winners, staged_at, locked_version)
             yield pending.outcome
@@ -643,10 +646,10 @@ class Load:
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
             if not locked_version and _needs_lock(error) and not self._plan.needs_lock:
-                backend = self._dispatcher.backend
-                yield backend.refresh_catalog()
-                report_wait(backend, [backend.catalog().get(self.ticket.table)])
-                yield next(waits)  # Another statement has locked the table.
+                yield (lookup := self._dispatcher.backend.refresh_catalog())
+                for table in lookup.result().values():
+                    if table.id == self.ticket.table_id and table.locked_by:
+                        yield from await_change(self._dispatcher, table)
                 continue
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
             if not (isinstance(error, RefusedError) and error.reason.startswith(LOAD_PARTLY)):

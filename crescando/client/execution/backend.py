@@ -14,6 +14,7 @@ from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
@@ -61,6 +62,8 @@ class Backend(Protocol):
     """Whether a read of a whole table recently needed several storage processes. It only guides plans."""
 
     placements: PlacementWatch
+
+    locks: LockTable
 
     catalog_changes: set[Future[Any]]
     """The requests to create, alter or drop a table that have not completed."""

@@ -47,6 +47,7 @@ from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
+from crescando.client.locks.locker import LockSettings as LockSettings
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
@@ -58,6 +59,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.locking.queues import Party as Party
 from crescando.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
@@ -158,37 +160,6 @@ STATEMENTS_MAX = 2048
 """Entries in a session's statement cache; a statement takes one or two."""
 
 V = TypeVar("V")
-
-
-@dataclass(slots=True)
-class LockSettings:
-    """How the transactions of a session use row locks; see `Session.locking`.
-
-    Attributes
-    ----------
-    is_default : bool
-        Whether all its transactions take locks, and its SQL writes outside one wait for those of others.
-    timeout_s : float
-        The longest wait for one lock, after which the statement raises `LockNotAvailableError`; 0 for none.
-    idle_s : float
-        How long a transaction can be idle before it loses its locks to a waiter; 0 for no limit.
-    active_s : float
-        The `time.monotonic` until which the session does not count as idle, even without a statement.
-    """
-
-    is_default: bool = False
-    timeout_s: float = 0.0
-    idle_s: float = 10.0
-    active_s: float = 0.0
-
-
-@dataclass(slots=True, eq=False)
-class Party:
-    """Holders of locks that wait together, such as the transaction and the advisory locks of a connection."""
-
-    wait: Any = None
-    table_request: tuple[int, int] | None = None
-    """The id of the table whose lock it waits for, and the mode. `wait` names only what is in its way."""
 
 
 _roots: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()

@@ -3,6 +3,8 @@
 A lock is the field `locked_by` in the catalog. A locked table keeps its version, so that version identifies
 one acquisition: whatever its holder submits for that version is refused once the lock is lost.
 
+Its waiters are in the lock manager, which watches the catalog.
+
 A lock with `pending` constraints stops only DDL, loads and the writes that violate them.
 
 The holder must use `Dispatcher.unordered`, as this module does, since the session's other calls may be held
@@ -14,16 +16,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
-from functools import partial
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from crescando._threads import Future
-from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.futures.promise import Promise, Waitable, resolve
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, block, checked_timeout, wait
+from crescando.client.locks.locker import Locker, LockSettings
+from crescando.client.locks.table import LockTable
 from crescando.errors import (
     LOCKED,
     OUTDATED,
@@ -34,12 +36,12 @@ from crescando.errors import (
     UnknownTableError,
     is_contention,
 )
-from crescando.protocol.branches import Waiting
+from crescando.locking.messages import LoggedLock, TableState, TableTurn
 from crescando.schema import Fence, TableSchema
 from crescando.types import ProcessId
 
-PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.25
-"""The bounds of the doubling pause between two attempts."""
+RESEND_S = 0.25
+"""The pause before a release is repeated whose outcome is unknown."""
 
 UNLOCK_TIMEOUT_S = 5.0
 """How long the end of a ``with`` block waits for the release, which proceeds regardless."""
@@ -156,22 +158,27 @@ def require_unlocked(schemas: Iterable[TableSchema]) -> None:
             raise RefusedError(f"{LOCKED}: {each.name!r}, by {each.locked_by}")
 
 
-def report_wait(backend: Backend, tables: Iterable[TableSchema | None]) -> None:
-    """Report a wait for the transactions that have fenced some tables, which ends them if they are idle."""
-    if ids := tuple({x.id for x in tables if x is not None and x.fence is not None and x.fence.is_lasting}):
-        with suppress(ClosedError):
-            for process in backend.responding_storages():
-                backend.ask(process, partial(Waiting, tables=ids))
+def locked_table(catalog: Catalog, refusal: str) -> TableSchema | None:
+    """Return the table whose lock a refusal names, if it still has one."""
+    locked = (each for each in catalog.values() if each.locked_by)
+    return next((each for each in locked if f"{LOCKED}: {each.name!r}" in refusal), None)
 
 
-def pauses(dispatcher: Dispatcher) -> Iterator[Future[None]]:
-    """Yield futures that complete after growing pauses."""
-    pause_s = PAUSE_S_MIN
-    while True:
-        over: Future[None] = Future()
-        dispatcher.unordered.backend.call_later(pause_s, partial(resolve, over, None))
-        yield over
-        pause_s = min(2 * pause_s, PAUSE_S_MAX)
+def await_change(dispatcher: Dispatcher, table: TableSchema) -> Steps[None]:
+    """Wait until the lock on this version of a table has ended or changed."""
+    return _await_logged(dispatcher, TableState.of(table), table)
+
+
+def await_turn(dispatcher: Dispatcher, table: TableSchema) -> Steps[None]:
+    """Wait until a table has no lock, and those that have waited for it before have had their turns."""
+    return _await_logged(dispatcher, TableTurn(table.id), table)
+
+
+def _await_logged(dispatcher: Dispatcher, lock: LoggedLock, table: TableSchema) -> Steps[None]:
+    party = dispatcher.home.party
+    is_free = party is not None and party.wait is None
+    with closing(Locker(LockTable.of(dispatcher), LockSettings(), party if is_free else None)) as locker:
+        yield from locker.await_logged(lock, table)
 
 
 def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> Steps[Locked]:
@@ -210,7 +217,7 @@ def lock_steps(
     `names` may be a function of the catalog, which can narrow a lock to a fence. Closing the generator
     releases a lock that is granted later.
     """
-    waits, fixed = pauses(dispatcher), {} if callable(names) else dict.fromkeys(names)
+    fixed = {} if callable(names) else dict.fromkeys(names)
     while True:
         lookup = dispatcher.unordered.backend.refresh_catalog()
         yield lookup
@@ -224,8 +231,9 @@ def lock_steps(
         except RefusedError as error:
             if not is_contention(error):
                 raise
-        report_wait(dispatcher.backend, [catalog[each.name] for each in schemas])
-        yield next(waits)
+            obstacle = locked_table(catalog, error.reason)
+        if obstacle is not None:
+            yield from await_turn(dispatcher, obstacle)
 
 
 def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Future[Catalog] | None:
@@ -237,7 +245,7 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
             request.exception(), RefusedError | ClosedError
         ):
             with suppress(ClosedError):
-                dispatcher.unordered.backend.call_later(PAUSE_S_MAX, again)
+                dispatcher.unordered.backend.call_later(RESEND_S, again)
 
     def again() -> None:
         release(dispatcher, schemas)

@@ -11,9 +11,9 @@ from crescando.client.alteration.copies import create_copy, on_copy, with_identi
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import await_writers, interruptibly, table_of
 from crescando.errors import DeadlineError, RefusedError, StatementError, TableChangedError
+from crescando.locking.modes import LockMode
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.lock_modes import LockMode
 
 
 def truncate_tables(

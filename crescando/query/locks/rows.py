@@ -22,6 +22,8 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.expressions.values.columns import take
+from crescando.locking.modes import LockMode
+from crescando.memory.row_memory import claim_rows
 from crescando.query.cut import plan_part
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
@@ -36,10 +38,8 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
 from crescando.transactions.layout import Values, identity_columns, layout_of
-from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.locking_overlay import LISTED_MAX
 from crescando.transactions.moves import Trail
-from crescando.transactions.row_memory import claim_rows
 
 _LIMIT, _KEYS = "\0locked rows", "\0locked keys"
 

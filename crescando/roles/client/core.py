@@ -48,6 +48,7 @@ from crescando.errors import (
     RefusedError,
     refusal_error,
 )
+from crescando.locking.messages import LockReplies
 from crescando.process import Output, earliest
 from crescando.protocol.branches import LongTables
 from crescando.protocol.commits import CONFLICT
@@ -70,6 +71,7 @@ from crescando.roles.client.chunk_upload import ChunkUploader
 from crescando.roles.client.commit_routing import routed_by_write
 from crescando.roles.client.config_requests import PendingConfigs
 from crescando.roles.client.liveness import QuorumWatch, Reconnector, StorageWatch
+from crescando.roles.client.lock_session import LockSession
 from crescando.roles.client.outcomes import Acknowledger, Inquiries, LostOutcome
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.config_cache import ConfigCache
@@ -158,6 +160,8 @@ class Client:
         """By id. A change replaces the object, so any thread may read it."""
         self._long_tables_of: dict[ProcessId, tuple[LongTable, ...]] = {}
         self.writes = SessionWrites()
+        self.locks: LockSession | None = None
+        """Set by the driver at the first use of the lock manager."""
         self._routes_tables = isinstance(config_type, type) and issubclass(
             config_type, (BaseConfig, TableConfig)
         )
@@ -379,6 +383,9 @@ class Client:
             return
         self._has_side_work = True
         match message:
+            case LockReplies():
+                if self.locks is not None:
+                    self.locks.replies.append(message)
             case InquiryReply():
                 self._on_inquired(peer, message)
             case PinReply() if message.request >= PINNED_NUMBERS:
@@ -418,6 +425,8 @@ class Client:
                 self.multicast.on_message(peer, message, now_s)
                 if isinstance(message, RouterWelcome):
                     self._send_config_request()
+                    if self.locks is not None and message.is_leader:
+                        self.locks.is_new = True
 
     def flush(self, now_s: float) -> Output:
         """Process stability events and timeouts, submit queued operations, and return the output."""
@@ -452,6 +461,8 @@ class Client:
             lowest = self._configs.lowest(lowest)
         for message in acks.take_messages(lowest, now_s, is_idle=not operations.n):
             out.send.extend((peer, message) for peer in self.reachable)
+        if self.locks is not None and multicast.lead is not None and not self._closed:
+            out.send += self.locks.take_messages(multicast.lead)
         protocol = multicast.flush(now_s)
         out.reset += protocol.reset
         out.connect += protocol.connect

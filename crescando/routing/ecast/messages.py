@@ -40,7 +40,7 @@ class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
     epoch: int = 0
     version: str = ""
-    """That of the sender's release; version 0.7.0 and a relaying router state none."""
+    """That of the sender's release; version 0.7.0 states none."""
 
 
 class RouterWelcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):

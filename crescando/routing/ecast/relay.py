@@ -44,7 +44,7 @@ class Forwarder:
         self.sessions: dict[ProcessId, _Session] = {}
         self._last_number = 0
 
-    def open(self, process: ProcessId, leader: ProcessId, epoch: int, out: Output) -> None:
+    def open(self, process: ProcessId, leader: ProcessId, hello: RouterHello, out: Output) -> None:
         """Start a session. A process that asks again although it was welcomed must reconnect."""
         if (session := self.sessions.get(process)) is not None:
             if session.is_established:
@@ -52,7 +52,7 @@ class Forwarder:
             return
         self._last_number += 1
         self.sessions[process] = _Session(leader, self._last_number)
-        out.send.append((leader, ToLeader(process, self._last_number, RouterHello(epoch))))
+        out.send.append((leader, ToLeader(process, self._last_number, hello)))
 
     def forward(self, process: ProcessId, message: Any, out: Output) -> bool:
         """Send a message to the leader; return False if the process has no established session."""

@@ -23,12 +23,14 @@ from typing import Any, Generic, TypeVar
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
 from crescando.levels import LEVEL, VERSION, level_of
+from crescando.locking.messages import LockReport, LockRequests
 from crescando.process import Output, Usage, earliest
 from crescando.routing.base import Config
 from crescando.routing.batch import Submission, submission_error
 from crescando.routing.ecast.laggards import LagMonitor
 from crescando.routing.ecast.leases import Leases
 from crescando.routing.ecast.limits import RouterLimits
+from crescando.routing.ecast.locks import HostedLocks
 from crescando.routing.ecast.log import RouterLog
 from crescando.routing.ecast.messages import (
     ConfigRequest,
@@ -80,6 +82,8 @@ ECAST_MESSAGES = frozenset(
         SnapshotReadRequest,
         ConfigRequest,
         LeaseRequest,
+        LockReport,
+        LockRequests,
         StableUpTo,
         PathProbe,
         RelayRequest,
@@ -112,6 +116,8 @@ class Router(Generic[C]):
         self.lag_monitor = LagMonitor(self.limits.max_lag_s)
         self.reads: ReadRouter[C] = ReadRouter(self.limits)
         self.leases = Leases()
+        self.locks: HostedLocks | None = None
+        """Set while this router acts as the leader."""
         self.usage: Callable[[], Usage] = Usage
         """Set by a driver that measures."""
         self._critics: set[ProcessId] = set()  # The supervisors that find this leader slow.
@@ -204,6 +210,8 @@ class Router(Generic[C]):
         self._acknowledged.pop(peer, None)
         self.reads.on_disconnected(peer)
         self.leases.on_disconnected(peer)
+        if self.locks is not None:
+            self.locks.manager.on_disconnected(peer)
         if peer in self.window.outboxes:
             self.window.outboxes[peer].close()
 
@@ -217,14 +225,19 @@ class Router(Generic[C]):
     def on_progress(self, peer: ProcessId, now_s: float) -> None:
         """Postpone the timeouts of a peer while a long message to or from it makes progress."""
         if peer.role != self.me.role:
-            self.lag_monitor.on_progress(peer, now_s)
+            self._on_progress_of(peer, now_s)
             self.forwarder.forward(peer, RelayProgress(), self._out)
         elif peer not in self._foreign:
             self.presence.on_progress(now_s)
             for process in self.relayed.behind(peer):
-                self.lag_monitor.on_progress(process, now_s)
+                self._on_progress_of(process, now_s)
             if hasattr(self.broadcast, "on_progress"):
                 self.broadcast.on_progress(peer, now_s)
+
+    def _on_progress_of(self, process: ProcessId, now_s: float) -> None:
+        self.lag_monitor.on_progress(process, now_s)
+        if self.locks is not None:
+            self.locks.manager.on_progress(process)
 
     def on_executed(self, result: Any, now_s: float) -> None:
         """Routers execute nothing."""
@@ -280,13 +293,18 @@ class Router(Generic[C]):
                 self._on_config_request(peer, message, now_s)
             case LeaseRequest():
                 self._on_lease_request(peer, message)
+            case LockRequests() if self.locks is not None:
+                self.locks.manager.on_requests(peer, message, now_s)
+            case LockReport() if self.locks is not None and peer not in self.log.mseq.departed:
+                self.locks.manager.on_report(peer, message, now_s)
             case StableUpTo():
                 if peer.role == self.me.role and not self.broadcast.is_leader:
                     self.log.set_hint(message)
             case PathProbe():
                 self._out.send.append((peer, PathReply(self._relay_target)))
             case RelayRequest() if peer in self._connected and message.leader == self._relay_target:
-                self.forwarder.open(peer, message.leader, self.broadcast.epoch, self._out)
+                hello = RouterHello(self.broadcast.epoch, self._connected[peer])
+                self.forwarder.open(peer, message.leader, hello, self._out)
             case ToLeader() if peer in self.peers.greeted and message.process.role != self.me.role:
                 self._on_relayed(RelayPath(peer, message.session), message.process, message.message, now_s)
             case FromLeader():
@@ -323,7 +341,7 @@ class Router(Generic[C]):
             case RouteRequest():
                 self._on_route(process, message.submission)
             case RelayProgress():
-                self.lag_monitor.on_progress(process, now_s)
+                self._on_progress_of(process, now_s)
             case _:
                 self._dispatch(process, message, now_s)
 
@@ -366,6 +384,8 @@ class Router(Generic[C]):
     def _on_resume(self, peer: ProcessId, message: Resume) -> None:
         if message.ballot != self._lead_ballot or peer not in self._connected:
             return
+        if self.locks is not None and peer.role == "client":
+            self.locks.manager.on_resume(peer, is_old=not self._connected[peer])
         outbox = self.window.outbox(peer)
         if outbox.is_open:
             # A repeated Resume. Its position is stale, but it may carry a confirmation that is not sent
@@ -403,6 +423,8 @@ class Router(Generic[C]):
             # lagging.
             self.lag_monitor.on_poll(now_s)
             lagging = self.lag_monitor.overdue(now_s, self.presence.recovered_at_s)
+            if self.locks is not None:
+                lagging += tuple(x for x in self.locks.manager.overdue(now_s) if x not in lagging)
         config = self.log.mseq.config.encode() if message.wants_config else b""
         storages = sorted(member for member in self.log.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
@@ -599,6 +621,7 @@ class Router(Generic[C]):
         if self._must_reset or (lead_ballot is not self._lead_ballot and lead_ballot != self._lead_ballot):
             self._lead_ballot, self._must_reset = lead_ballot, False
             self._change_leadership()
+            self.locks = HostedLocks(self.log.mseq.config, now_s) if is_leading else None
         if (is_leading and self.proposer.propose(self.log.window, self.log.mseq.config)) or sent_snapshots:
             self._flush_broadcast(now_s)
         wake_at_s = self._broadcast_wake_at_s
@@ -613,6 +636,11 @@ class Router(Generic[C]):
                 )
             if wake_at_s is None or self._pulse_at_s < wake_at_s:
                 wake_at_s = self._pulse_at_s
+            if (locks := self.locks) is not None:
+                if now_s >= locks.manager.wake_at_s or locks.config is not self.log.mseq.config:
+                    locks.flush(self.log.mseq, now_s, self._out, is_current=self.proposer.is_caught_up)
+                if locks.manager.wake_at_s < wake_at_s:
+                    wake_at_s = locks.manager.wake_at_s
         else:
             self._follow(now_s)
         if is_reading:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from crescando.consensus.base import Ballot
+from crescando.locking.messages import LockReplies, LockReport, LockRequests
 from crescando.process import Declaration
 from crescando.routing.ecast.messages import (
     ConfigRequest,
@@ -123,6 +124,8 @@ _SESSION_MESSAGES = (
         Declaration(kind, _FROM_ROUTER)
         for kind in (RouterWelcome, Routers, Stable, Expelled, Outdated, ConfigState, QuorumStatus)
     ),
+    *(Declaration(kind, [("client", "router")]) for kind in (LockReport, LockRequests)),
+    Declaration(LockReplies, [("router", "client")]),
     Declaration(LeaseRequest, [("storage", "router")]),
     Declaration(Lease, [("router", "storage")]),
     Declaration(ReadRefused, [*_FROM_ROUTER, ("storage", "client")]),

@@ -17,6 +17,7 @@ from itertools import count
 from typing import Any
 
 from crescando.catalog.constraints import ForeignKey, Unique
+from crescando.client.locks.table import LockTable
 from crescando.errors import ConstraintError, DeadlockError, OperationError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session
@@ -26,7 +27,6 @@ from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
 from crescando.testing.simulation.session_runs import APPLICATIONS, SessionRun
 from crescando.testing.simulation.sessions import SimulatedBackend
-from crescando.transactions.locks import LockTable
 
 LOCK_SITUATIONS = ("booked", "transferred", "incremented", "serialized", "deadlocks", "audits", "moves")
 
@@ -159,7 +159,7 @@ class _LockRun(SessionRun):
         violations += self._wait(lambda: self._is_finished(_N_WRITERS + 1), "a transaction is still pending")
         self._running[APPLICATIONS[0]].loop.spawn(self._applications[APPLICATIONS[0]].audit())
         violations += self._wait(lambda: self._is_finished(_N_WRITERS + 2), "the final state cannot be read")
-        if any(LockTable.of(each.session._dispatcher).holders for each in self._applications.values()):
+        if any(LockTable.of(each.session._dispatcher).queues.holders for each in self._applications.values()):
             violations.append("leak: a row is still locked")
         self._end()
         return [*self.world.failures, *dict.fromkeys(self.violations), *violations]

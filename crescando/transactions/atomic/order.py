@@ -93,7 +93,7 @@ class SessionOrder:
         self._is_running = self._is_advancing = self._is_due = False
         self._n_advances, self._requested_at = 0, -1
         """While these are equal, a call of `_advance` is on its way to the store's thread."""
-        self._paused: Promise[None] | None = None
+        self._paused: set[Promise[None]] = set()
         self._has_keys = False
         """Whether a write has supplied identity keys since the queue was last empty."""
         self._claiming: AtomicWrite | None = None
@@ -180,8 +180,8 @@ class SessionOrder:
             block_all([each.pending for each in self._apart.copy()], timeout_s)
 
     def end_backoff(self) -> None:
-        """End the backoff of a write, whose next attempt then finds the session closed."""
-        if (paused := self._paused) is not None:
+        """End the pauses of writes, whose next attempts then find the session closed."""
+        for paused in self._paused.copy():
             paused.set_result(None)
 
     # The members of `Backend` that differ while operations are held.
@@ -441,12 +441,17 @@ class SessionOrder:
         else:
             Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
 
-    def _pause(self, seconds: float) -> Steps[None]:
-        self._paused = paused = Promise[None]()
-        self._session.check_usable()
-        with suppress(ClosedError):
-            self._backend.call_later(seconds, partial(paused.set_result, None))
-            yield paused
+    def _pause(self, seconds: float, until: Promise[None] | None) -> Steps[None]:
+        self._paused.add(paused := Promise[None]())
+        try:
+            self._session.check_usable()
+            if until is not None:
+                until.add_done_callback(lambda _: paused.set_result(None))
+            with suppress(ClosedError):
+                self._backend.call_later(seconds, partial(paused.set_result, None))
+                yield paused
+        finally:
+            self._paused.discard(paused)
 
 
 def _measurable(entry: _Entry) -> Sequence[Request]:

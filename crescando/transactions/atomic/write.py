@@ -32,13 +32,13 @@ from crescando.client.execution.batches import (
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
-from crescando.client.execution.locks import report_wait
 from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
+from crescando.client.locks.table import LastingDeadlockError, LockTable
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
@@ -75,6 +75,9 @@ if TYPE_CHECKING:
     from crescando.transactions.update_guards import UpdateGuard
 
 _T = TypeVar("_T")
+
+Pause = Callable[[float, Promise[None] | None], Steps[None]]
+"""Waits for some seconds, but only until a promise is done or the session closes."""
 
 WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 """The failures of an attempt after which the earlier writes of the session may run again."""
@@ -131,6 +134,10 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
     if not session.locking.is_default:
         send()
         return True
+    return LockTable.of(session).unless_locked(_involved_tables(session, request), send)
+
+
+def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
     tables = []
     for schema in (request.schema, *map(attrgetter("schema"), request.steps)):
         if schema is not None:
@@ -138,15 +145,12 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
             for rule in (*schema.enforced, *schema.referenced_by):
                 if not isinstance(rule, Check | Unique) and (other := session.catalog().get(rule.table)):
                     tables.append(other.id)
-    from crescando.transactions.locks import LockTable
-
-    return LockTable.of(session).unless_locked(tables, send)
+    return tables
 
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
     from crescando.transactions.layout import layout_of
-    from crescando.transactions.locks import LockTable
     from crescando.transactions.row_statements import row_statement
 
     if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
@@ -180,7 +184,7 @@ class AtomicWrite:
         is_estimated: bool = False,
     ) -> None:
         self._is_estimated = is_estimated
-        self._is_starved = self._has_met_fence = False
+        self._is_starved = self._has_met_fence = self._has_waited = False
         self._may_fork = True
         self.pending = pending
         self.sent: Pending | None = None
@@ -414,7 +418,7 @@ class AtomicWrite:
         guards = insert_guards(dispatcher, inserts, skips_duplicates) if inserts else []
         return None if guards is None else [*guards, *(each.guard for each in self._updates)]
 
-    def steps(self, pause: Callable[[float], Steps[None]], *, is_overtaken: bool) -> Steps[WriteOutcome]:
+    def steps(self, pause: Pause, *, is_overtaken: bool) -> Steps[WriteOutcome]:
         """Run the write, or continue after `sent`, until it takes effect, fails or times out.
 
         If `is_overtaken`, a later write of the session has taken effect, so this one no longer may.
@@ -466,9 +470,7 @@ class AtomicWrite:
         """Return the identity values that are still claimed; those that were stored have been settled."""
         return [*self._claims.settle(is_stored=False), *self._generation.settle()]
 
-    def _attempts(self, pause: Callable[[float], Steps[None]], is_overtaken: bool) -> Steps[WriteOutcome]:
-        from crescando.transactions.locks import LastingDeadlockError
-
+    def _attempts(self, pause: Pause, is_overtaken: bool) -> Steps[WriteOutcome]:
         dispatcher, sent = self._dispatcher, self.sent
         start_s, reason = time.monotonic(), ""
         end_s = start_s + dispatcher.timeout_s
@@ -476,6 +478,8 @@ class AtomicWrite:
             try:
                 if reason == CONFLICT_MESSAGE and (yield from self._is_blocked()):
                     reason = self._wait_for_fence()
+                    if not (is_overtaken or dispatcher.locking.is_default):
+                        yield from self._await_lock(pause, end_s)
                 if reason == CONFLICT_MESSAGE and self.commit is not None and not self.is_plain:
                     if not self._is_partial:
                         yield from self._raise_cause()
@@ -491,7 +495,9 @@ class AtomicWrite:
                     raise ReadCancelledError(CANCELLED)
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
-                self._direct = self.commit = None
+                tables = _involved_tables(dispatcher, self._direct or self._request)
+                if not (yield from LockTable.of(dispatcher).request_rights(tables)):
+                    self._direct = self.commit = None
             except _WaitedError:
                 yield from self._follow_schema()
                 reason, end_s = "", time.monotonic() + dispatcher.timeout_s
@@ -504,7 +510,9 @@ class AtomicWrite:
                     dispatcher, self._request.shape.table, start_s, n_failures + 1
                 )
                 if reason != CONFLICT_MESSAGE or self.commit is None:
-                    yield from self._follow_schema()
+                    is_same = not (yield from self._follow_schema())
+                    if is_same and reason != CONFLICT_MESSAGE and not is_overtaken:
+                        yield from self._await_lock(pause, end_s)
             except (SchemaChanged, RefusedError) as error:
                 if not (yield from self._follow_schema()) and isinstance(error, RefusedError):
                     raise
@@ -520,20 +528,37 @@ class AtomicWrite:
                 if list(map(_schema, self._writes)) == planned:
                     raise
                 reason, is_overtaken = _ALTERED, False
-            sent = None
-            if n_failures:
+            sent, has_waited, self._has_waited = None, self._has_waited, False
+            if n_failures and not has_waited:
                 ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(n_failures, 16))
-                yield from pause(ceiling_s * dispatcher.nonce()[0] / 255)
+                yield from pause(ceiling_s * dispatcher.nonce()[0] / 255, None)
         if reason == CONFLICT_MESSAGE:
             reason = "other writes changed the rows that it depends on; run it again"
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
+
+    def _await_lock(self, pause: Pause, end_s: float) -> Steps[None]:
+        """Wait until a lock in the catalog that may have stopped an attempt changes, and plan again."""
+        tables = [each.schema for each in self.commit.steps] if self.commit else map(_schema, self._writes)
+        locked = {each.id: each for each in tables if each is not None and each.locked_by}
+        if not locked or (left_s := end_s - time.monotonic()) <= 0:
+            return
+        locks, changed = LockTable.of(self._dispatcher), Promise[None]()
+        waits = [locks.watch(each, 0.0) for each in locked.values()]
+        try:
+            for wait in waits:
+                wait.context.done.add_done_callback(partial(_wake, changed))
+            yield from pause(left_s, changed)
+        finally:
+            for wait in waits:
+                locks.withdraw(wait)
+        self._has_waited = yield from self._follow_schema()
 
     def _wait_for_fence(self) -> str:
         """Report that it waits for a transaction, and return the reason."""
         from crescando.transactions.commit import locked_reason
 
         fenced, self._has_met_fence = self._fenced, True
-        report_wait(self._dispatcher.backend, fenced)
+        LockTable.of(self._dispatcher).report_wait(fenced)
         if self._dispatcher.locking.is_default:
             self._direct = self.commit = None  # A transaction waits, with lock_timeout.
         return locked_reason(fenced[0])
@@ -588,7 +613,7 @@ class AtomicWrite:
 
         sent.sessions = self._dispatcher.sessions
         submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,))
-        if not (yield from between_transactions(self._dispatcher.home, _schema(self._request), submit)):
+        if not (yield from between_transactions(self._dispatcher.home, _schema(self._request), submit, sent)):
             sent.fail(_RowsLockedError())
 
     def _check_wanted(self) -> None:

@@ -83,6 +83,7 @@ class Draft:
         self._locks, self._before_change = locks, before_change
         self._owner = next(self._home.root.shared.setdefault(Draft, count()))
         self.catalog = PrivateCatalog(self._backend)
+        locks.own_logged(self.catalog.stored)
         self.rows = BufferedRows(sender, overlays, self.catalog)
         self.dispatcher = DraftDispatcher(
             self._home, self, DraftBackend(self._backend, self, self.catalog.current)
@@ -561,7 +562,7 @@ class Draft:
         if has_snapshot and are_temporary(changed):
             reads = []  # For other sessions the transaction is read-only, so it holds as of its snapshot.
         steps = publish_steps(
-            self._sender, self._owner, tables, dropped, reads, writes, locks, ending.mark_sent
+            self._sender, self._owner, self._locks, tables, dropped, reads, writes, locks, ending.mark_sent
         )
         position = yield from ending.claiming(steps)
         self.is_closed = not forks  # `close` drops those.

@@ -8,12 +8,12 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.locker import Locker
+from crescando.locking.modes import LockMode
 from crescando.schema import TableSchema
 from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.ending import Ending
 from crescando.transactions.enforcement import Enforcement
-from crescando.transactions.lock_modes import LockMode
-from crescando.transactions.locks import Locker
 from crescando.transactions.mode import Mode
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.sender import Sender

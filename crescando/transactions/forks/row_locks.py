@@ -1,13 +1,12 @@
 """The row locks of a transaction's large writes, which are too many to list.
 
-Before another transaction of this client locks a row, it examines the row in the table and in the fork. If
-the large writes cover it, their transaction receives an ordinary lock first. Waits, deadlocks and NOWAIT then
-work as for any row.
+When another transaction locks a row, this client compares the row in the table and in the fork. If the large
+writes cover it, their transaction receives an ordinary lock; see `client.locks.implicit`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import itemgetter
@@ -20,13 +19,15 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in
+from crescando.client.locks.foreign import Coverage, local_locks, locks_of_others
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.table import LockTable
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import column_of
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.layout import Name, Values, layout_of, projector
-from crescando.transactions.locks import Locker, LockTable
 from crescando.transactions.lookups import Found
 from crescando.transactions.overlay import are_same
 from crescando.transactions.passage import on_fork
@@ -52,7 +53,7 @@ class _Written(NamedTuple):
 
 
 class ForkLocks:
-    """The `locks.ImplicitLocks` of one table, which `holder` has fenced. Any thread may examine names.
+    """The `ImplicitLocks` of one table, which `holder` has fenced. Any thread may examine names.
 
     Attributes
     ----------
@@ -69,40 +70,47 @@ class ForkLocks:
         """The locks that the holder has received, with the strength that it had before."""
         self._running: tuple[RowTest, LockStrength] | None = None
         """The rows that the current statement may change."""
-        self._earlier: Collection[Locker] = ()
+        self._earlier: Collection[Hashable] = ()
         """The transactions that this statement lets finish, so that it causes no deadlock with them."""
         self._has_new_keys = False
         """Whether the current statement may assign any value of a unique key."""
         self._written: list[_Written] = []
-        self._fence_name: Name = table.id, (), ("fence",)
 
     # Other transactions.
 
-    def examine(self, requester: Locker, names: Sequence[Name]) -> Steps[None]:
+    def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
         """See `ImplicitLocks.examine`."""
-        if len(self.examined) > EXAMINED_MAX:
-            self.examined = set()
-        examined = self.examined
-        covered = yield from self._covered(names, with_running=requester not in self._earlier)
-        with self._locks.mutex:
-            if examined is self.examined:  # Otherwise a statement has begun or ended.
-                examined.update(names)
-                for name, strength in covered.items():
-                    self._grant(name, strength)
+        holder = self.holder
+        while True:
+            if len(self.examined) > EXAMINED_MAX:
+                self.examined = set()
+            examined = self.examined
+            covered = yield from self._covered(names, with_running=requester not in self._earlier)
+            before = {name: holder.held.get(name) for name in covered}
+            with self._locks.mutex:
+                if examined is not self.examined:  # A statement has begun or ended.
+                    continue
+                if not (is_central := holder.is_central(self._table)):
+                    examined.update(names)
+                    for name, strength in covered.items():
+                        holder.receive(name, strength)
+            is_done = not is_central or (yield from self._receive_centrally(covered))
+            with self._locks.mutex:
+                for name in (each for each in covered if holder.held.get(each) != before[each]):
+                    self._granted.setdefault(name, before[name])
+            if is_done:
+                return {x: (strength, holder.held.get(x, -1) >= strength) for x, strength in covered.items()}
 
-    def await_change(self, waiter: Locker, has_changed: Callable[[], bool]) -> Steps[None]:
-        """See `ImplicitLocks.await_change`."""
-        with self._locks.mutex:
-            if has_changed():
-                return
-            self._grant(self._fence_name, LockStrength.UPDATE)
-        yield from waiter.acquire(self._fence_name, LockStrength.KEY_SHARE)
-        waiter.weaken({self._fence_name: None})
+    def _receive_centrally(self, covered: dict[Name, LockStrength]) -> Steps[bool]:
+        for strength in sorted(set(covered.values())):
+            names = [x for x in covered if covered[x] is strength and self.holder.held.get(x, -1) < strength]
+            if names and not (yield from self.holder.receive_centrally(names, strength)):
+                return False
+        return True
 
-    def _grant(self, name: Name, strength: LockStrength) -> None:
-        before = self.holder.held.get(name)
-        if self.holder.receive(name, strength):
-            self._granted.setdefault(name, before)
+    def spawn(self, steps: Steps[None]) -> None:
+        """See `ImplicitLocks.spawn`."""
+        self._session.spawn(steps, "crescando-examine")
 
     # The holder.
 
@@ -113,11 +121,13 @@ class ForkLocks:
 
     def begin(self, write: Request, strength: LockStrength, *, has_new_keys: bool) -> Steps[None]:
         """Cover the rows that a request matches, and wait for the transactions that hold any."""
+        locks = yield from locks_of_others(self.holder, self._table)
         with self._locks.mutex:
             self._has_new_keys = has_new_keys
-            self._earlier = {each for name in self._foreign() for each in self._locks.holders[name]}
+            latest = local_locks(self._locks, self._table, self.holder)
+            self._earlier = {each for holders in (*locks.values(), *latest.values()) for each in holders}
             self._running, self.examined = (self._matches(write), strength), set()
-        while busy := (yield from self._busy(self._earlier)):
+        while self._earlier and (busy := (yield from self._busy(self._earlier))):
             name, strength = min(busy.items(), key=repr)
             before = self.holder.held.get(name)
             yield from self.holder.acquire(name, strength)
@@ -176,22 +186,18 @@ class ForkLocks:
         test = compile_term(write.shape.where, self._layout.indices, write.parameters)
         return lambda row: test(row) is True
 
-    def _foreign(self) -> list[Name]:
-        """Return the table's names that other transactions hold."""
-        with self._locks.mutex:
-            names = (each for each in self._locks.holders if each[0] == self._table and each[1])
-            return list(filter(self.holder.is_contended, names))
-
-    def _busy(self, among: Collection[Locker] | None) -> Steps[dict[Name, LockStrength]]:
+    def _busy(self, among: Collection[Hashable] | None) -> Steps[dict[Name, LockStrength]]:
         """Return the covered names whose locks conflict with those of some other transactions, or of any."""
-        covered, busy = (yield from self._covered(self._foreign(), with_running=True)), {}
-        with self._locks.mutex:
-            for name, strength in covered.items():
-                if any(
-                    among is None or x in among for x in self._locks.blockers(self.holder, name, strength)
-                ):
-                    busy[name] = strength
-        return busy
+        locks = yield from locks_of_others(self.holder, self._table)
+        return {
+            name: strength
+            for name, strength in (yield from self._covered(locks, with_running=True)).items()
+            if self.holder.held.get(name, -1) < strength
+            and any(
+                held + strength >= LockStrength.UPDATE and (among is None or each in among)
+                for each, held in locks[name].items()
+            )
+        }
 
     # Comparison.
 

@@ -28,6 +28,7 @@ from crescando.errors import (
     RefusedError,
     TableChangedError,
 )
+from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
@@ -40,7 +41,6 @@ from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.tables import ForkedTables
 from crescando.transactions.layout import layout_of
 from crescando.transactions.load_locks import LoadLocks
-from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange

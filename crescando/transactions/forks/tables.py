@@ -18,9 +18,10 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
-from crescando.client.execution.locks import interruptibly, pauses, result_steps
+from crescando.client.execution.locks import interruptibly, result_steps
 from crescando.client.futures.waiting import Steps, wait
 from crescando.errors import RefusedError, TableChangedError, is_contention
+from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.drafts.draft import Draft
@@ -28,7 +29,6 @@ from crescando.transactions.fences import NOTHING, everything, fence_for, united
 from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.row_locks import ForkLocks
-from crescando.transactions.lock_modes import LockMode
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.overlay import Overlay
 from crescando.transactions.versions import bound_to, has_same_definition
@@ -87,7 +87,7 @@ class ForkedTables:
 
     def hold(self, name: str, mode: LockMode, *, may_give_up: bool) -> TableSchema:
         """Lock a table in the catalog; a shared one with a fence that protects nothing yet."""
-        work, draft, waits = self._work, self.draft, pauses(self._work.home)
+        work, draft = self._work, self.draft
         while (table := self.table(name)).shared_id not in draft.catalog.stored:
             try:
                 if table.namespace.is_temporary:
@@ -102,7 +102,6 @@ class ForkedTables:
             except (RefusedError, SchemaChanged) as error:
                 if isinstance(error, RefusedError) and not is_contention(error):
                     raise
-                interruptibly(result_steps(next(waits)))
                 interruptibly(result_steps(work.backend.refresh_catalog()))
         return table
 
@@ -118,10 +117,9 @@ class ForkedTables:
         work = self._work
         # The session's other writes may now wait for the transaction, which must not queue behind them.
         work.home = work.sender.home = work.home.unordered
-        work.table_locks.has_fences = True
         if work.locker is not None:
             self._row_locks[table.id] = locks = ForkLocks(work.home, work.locker, table)
-            work.locker.set_implicit(table.id, locks)
+            interruptibly(work.locker.hold_implicit(table.id, locks))
 
     def leave_snapshot(self) -> None:
         """Read the latest state until the statement ends. A new snapshot then includes its writes."""
@@ -243,7 +241,7 @@ class ForkedTables:
         self._set_fences()
         for key, locks in list(self._row_locks.items()):
             if key not in draft.catalog.stored:
-                locks.holder.set_implicit(key, None)
+                locks.holder.drop_implicit(key)
                 del self._row_locks[key]
             with suppress(SchemaChanged):
                 self._wait(locks.review(forks.get(key)))

@@ -15,14 +15,18 @@ import select
 import time
 from collections import Counter
 from graphlib import CycleError, TopologicalSorter
+from itertools import cycle, islice
 from typing import NamedTuple
 
 import psycopg
 from crescando_postgres.copy import incoming
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
-from crescando.transactions import locking_overlay, locks, rounds, write_paths
-from crescando.transactions.locks import LockTable, TableWait
+from crescando.client.futures.waiting import block
+from crescando.client.locks import locker
+from crescando.client.locks.table import LockTable
+from crescando.locking.queues import LoggedWait, TableWait
+from crescando.transactions import locking_overlay, rounds, write_paths
 
 N_SESSIONS, N_STEPS = 4, 28
 
@@ -39,7 +43,7 @@ THRESHOLDS = [
     (locking_overlay, "SHARED_MAX", 4),
     (write_paths, "LARGE_ROWS", 2),
     (write_paths, "INSERTED_ROWS", 8),
-    (locks, "LOCKS_MAX", 4),
+    (locker, "LOCKS_MAX", 4),
     (write_paths, "BUFFERED_ROWS", 12),
 ]
 """The sizes above which a write takes another path, lowered so that the statements fall on both sides."""
@@ -186,12 +190,12 @@ class Bulk(str):
 
 
 class Sessions:
-    """Connections to one server, whose statements run without threads."""
+    """Connections to some servers in turn, whose statements run without threads."""
 
-    def __init__(self, stack, conninfo):
+    def __init__(self, stack, *conninfos):
         connections = [
-            stack.enter_context(psycopg.connect(conninfo, autocommit=True, prepare_threshold=None))
-            for _ in range(N_SESSIONS + 1)
+            stack.enter_context(psycopg.connect(each, autocommit=True, prepare_threshold=None))
+            for each in islice(cycle(conninfos), N_SESSIONS + 1)
         ]
         for each in connections:
             each.execute("SET search_path = schedules; SET crescando.lock_idle_timeout = 0")
@@ -279,19 +283,38 @@ def _outcome(result):
 
 
 class ServerSessions(Sessions):
-    def __init__(self, stack, server):
-        super().__init__(stack, server.conninfo)
-        self._store, self.locks = server.store, LockTable.of(server.store._dispatcher)
+    def __init__(self, stack, *servers):
+        super().__init__(stack, *(each.conninfo for each in servers))
+        self._store = servers[0].store
+        self._tables = [LockTable.of(each.store._dispatcher) for each in servers]
+
+    @property
+    def has_forks(self):
+        return any(each.implicit for each in self._tables)
+
+    def _waits(self):
+        return [wait for table in self._tables for wait in table.all_waits()]
 
     def all_wait(self):
-        return len(self.locks.all_waits()) == len(self.running)
+        """A request to the manager counts once it is blocked there, and no client has more to report."""
+        if len(waits := self._waits()) != len(self.running):
+            return False
+        if not any(each.number for each in waits):
+            return True
+        for table in self._tables:  # The reply follows the releases that the server has sent.
+            listed = table.questions.list_waits()
+            assert block(listed, HANG_S)
+        is_complete = len(listed.result()) == sum(bool(each.number) for each in waits)
+        return is_complete and list(map(id, waits)) == list(map(id, self._waits()))
 
     def kinds_of_waits(self):
-        for wait in self.locks.all_waits():
+        for wait in self._waits():
             if isinstance(wait, TableWait):
                 yield from (x.kind for x in self._store._dispatcher.catalog().values() if x.id == wait.table)
+            elif isinstance(wait, LoggedWait):
+                yield "catalog"
             else:
-                yield "advisory" if wait.locker.is_lasting else "row"
+                yield "advisory" if wait.holder.is_lasting else "row"
 
 
 class PostgresSessions(Sessions):
@@ -571,7 +594,7 @@ class Schedule:
         if self._meets_recheck(step):
             return "PostgreSQL locks the parent when a transaction updates a child twice"
         is_load = isinstance(step.statement, Bulk) and len(step.statement.tags) > write_paths.REQUEST_ROWS
-        if is_load and self._ours.locks.implicit and step.ours.get(step.number) in _WAITS:
+        if is_load and self._ours.has_forks and step.ours.get(step.number) in _WAITS:
             return "a bulk load waits for a transaction that has forked one of its tables"
         if len(step.waiting) > 1:
             return "order of several waiters"

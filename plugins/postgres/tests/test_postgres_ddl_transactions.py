@@ -16,7 +16,7 @@ from test_postgres_locks import outcome
 
 import crescando
 from crescando.sql.parser.locks import MODES
-from crescando.transactions import table_locks, write_paths
+from crescando.transactions import write_paths
 from tests.scale import full_only, quick_cover
 
 TABLES = """
@@ -178,8 +178,7 @@ def test_a_copy_loses_no_update_of_another_server(world):
 
 
 @pytest.mark.parametrize("who", ["second", "remote"])
-def test_deadlocks_end(world, who, monkeypatch):
-    monkeypatch.setattr(table_locks, "REMOTE_WAIT_S", 1.0)
+def test_deadlocks_end(world, who):
     other = getattr(world, who)
     world.first.execute("BEGIN; ALTER TABLE t ADD m int")
     other.execute("BEGIN; LOCK u")

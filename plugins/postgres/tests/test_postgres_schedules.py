@@ -8,11 +8,13 @@ from collections import Counter
 from contextlib import ExitStack
 
 import pytest
+from crescando_postgres import ServerThread
 from crescando_postgres.copy import incoming
 from postgres_schedules import THRESHOLDS, PostgresSessions, Schedule, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
-from crescando.transactions import locks
+from crescando.locking.modes import LockMode
+from crescando.locking.queues import LockQueues
 from crescando.transactions.ending import Ending
 from crescando.transactions.load_locks import LoadLocks
 from crescando.transactions.runner import StatementRunner
@@ -20,13 +22,21 @@ from tests.scale import full_only, scaled
 
 
 @pytest.fixture
-def both(server, referee, monkeypatch):  # noqa: F811
+def n_servers():
+    return 1
+
+
+@pytest.fixture
+def both(server, n_servers, referee, monkeypatch):  # noqa: F811
     for module, name, size in THRESHOLDS:
         monkeypatch.setattr(module, name, size)
     with ExitStack() as stack:
-        yield ServerSessions(stack, server), PostgresSessions(stack, referee.info.dsn)
+        stores = [stack.enter_context(server.store.session(f"server{n}")) for n in range(1, n_servers)]
+        others = [stack.enter_context(ServerThread(each)) for each in stores]
+        yield ServerSessions(stack, server, *others), PostgresSessions(stack, referee.info.dsn)
 
 
+@pytest.mark.parametrize("n_servers", [1, 2])
 def test_random_schedules_give_the_results_of_postgresql(both):
     seeds = range(*map(int, os.environ.get("CRESCANDO_SCHEDULES", scaled("0:6", "0:400")).split(":")))
     counts, failures = Counter(), []
@@ -62,10 +72,10 @@ def without_comparison(monkeypatch):
 @full_only
 def test_the_comparison_finds_a_share_lock_that_never_waits(both, monkeypatch):
     def grant_share(self, table, mode):
-        return mode is not locks.LockMode.SHARE and may_block(self, table, mode)
+        return mode is not LockMode.SHARE and may_block(self, table, mode)
 
-    may_block = locks.LockTable.may_block
-    monkeypatch.setattr(locks.LockTable, "may_block", grant_share)
+    may_block = LockQueues.may_block
+    monkeypatch.setattr(LockQueues, "may_block", grant_share)
     assert_found(both, "difference")
 
 
@@ -86,7 +96,7 @@ def test_the_ledger_finds_a_for_update_that_releases_its_lock(both, monkeypatch)
 @full_only
 @pytest.mark.usefixtures("without_comparison")
 def test_the_schedules_find_an_undetected_deadlock(both, monkeypatch):
-    monkeypatch.setattr(locks, "_reached", lambda *_: set())
+    monkeypatch.setattr(LockQueues, "own_blockers", lambda *_: [])
     assert_found(both, "hang")
 
 

@@ -9,8 +9,8 @@ from itertools import product
 import pytest
 from test_postgres_locks import connect, outcome
 
+from crescando.client.locks.table import LockTable
 from crescando.query.executor import READERS
-from crescando.transactions.locks import LockTable
 from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 TABLES = """

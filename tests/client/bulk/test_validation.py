@@ -1,7 +1,7 @@
 """The driver validates a load on the rows that storage has staged."""
 
 from contextlib import nullcontext
-from itertools import islice
+from functools import partial
 
 import numpy as np
 import pytest
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.client.bulk import load as loads
 from crescando.client.bulk import paging, staged_rows, validation
-from crescando.client.execution.locks import pauses
+from crescando.client.futures.promise import Promise
 from crescando.engine import KvEngine
 from crescando.errors import ConstraintError, DeadlineError, LoadLostError
 from tests.branches import large_loads
@@ -136,7 +136,9 @@ def test_rows_that_storage_lacks_are_not_taken_as_valid(store, monkeypatch):
 def test_the_default_timeout_limits_only_the_time_without_progress(monkeypatch):
     def slow(self):
         for _ in range(30):
-            yield next(islice(pauses(self._dispatcher), 5, None))
+            paused = Promise()
+            self._dispatcher.backend.call_later(0.128, partial(paused.set_result, None))
+            yield paused
 
     with crescando.open(timeout_s=2) as store:
         create_tables(store)

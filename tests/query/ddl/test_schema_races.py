@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import crescando
-from crescando.client.alteration import changes, turns
+from crescando.client.alteration import changes
 from crescando.errors import TableChangedError
 from tests.scale import quick_cases, quick_cover
 
@@ -119,7 +119,6 @@ def test_run_transaction_is_repeated_when_its_returned_columns_change(store, oth
 @quick_cases(every=2)
 @pytest.mark.parametrize("n_rewriters", [1, 2])
 def test_repeated_rewrites_leave_a_writer_its_turn(store, monkeypatch, n_rewriters):
-    monkeypatch.setattr(turns, "HELD_S", 0.1)
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
     is_locked, is_written, create_copy = threading.Event(), threading.Event(), changes.create_copy
 

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
+from crescando.locking.queues import LockQueues
 from crescando.roles.storage.lock_history import LockHistory
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.locks import LOCK_SITUATIONS
-from crescando.transactions import locks
 from crescando.transactions.rounds import Rounds
 from tests.scale import full_only, scaled
 
@@ -37,7 +37,7 @@ def test_a_seed_is_deterministic():
 
 
 def no_exclusion(monkeypatch):
-    monkeypatch.setattr(locks.LockTable, "blockers", lambda *_: [])
+    monkeypatch.setattr(LockQueues, "blockers", lambda *_: [])
 
 
 def no_history(monkeypatch):

@@ -1,9 +1,18 @@
-"""The modes of table locks, and which of them conflict."""
+"""The strengths of row locks and the modes of table locks, and which of them conflict."""
 
 from __future__ import annotations
 
 from enum import IntEnum
 from functools import cached_property
+
+
+class LockStrength(IntEnum):
+    """The row locks of PostgreSQL. Two conflict if their sum is at least `UPDATE`."""
+
+    KEY_SHARE = 0
+    SHARE = 1
+    NO_KEY_UPDATE = 2
+    UPDATE = 3
 
 
 class LockMode(IntEnum):

@@ -1,0 +1,6 @@
+"""The locks of a client's transactions, which wait instead of conflicting; see `crescando.locking`.
+
+A commit still validates what its locks protect, and lists them for `roles.storage.lock_history`.
+
+Reading order: table, locker, implicit, questions, foreign.
+"""

@@ -1,0 +1,450 @@
+"""The locks of one client: its `LockDelegate`, behind a mutex, with timers and promises.
+
+Invariants:
+
+- `KeyboardInterrupt` can end a method anywhere. The next tick completes an interrupted grant, and the client
+  core's next turn sends what is left in the outbox.
+- Promises are completed outside the mutex, because their callbacks may take locks.
+- A right is surrendered only after the writes that were sent under it without locks have their outcomes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Protocol, cast
+
+from crescando._clock import time
+from crescando._signals import has_interrupted
+from crescando._threads import Future, is_main_thread, new_mutex
+from crescando.client.futures.promise import Promise, fail
+from crescando.client.futures.waiting import Steps
+from crescando.client.locks.foreign import answer_for_locks
+from crescando.client.locks.questions import Questions
+from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotAvailableError
+from crescando.locking.delegate import Events, LockDelegate, Trial
+from crescando.locking.messages import (
+    Granted,
+    LockReplies,
+    LockReport,
+    LockRequests,
+    Space,
+    TableState,
+)
+from crescando.locking.modes import LockMode
+from crescando.locking.queues import ADVISORY, Holder, LoggedWait, Party, Wait
+from crescando.protocol.branches import WAIT_S, Waiting
+from crescando.schema import TableSchema
+from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.locks.implicit import ImplicitLocks
+    from crescando.client.locks.locker import LockedRow, Locker
+
+TICK_S = 0.05
+"""How often waits are checked for a timeout or an idle holder."""
+
+REFUSED_S = 1.0
+"""How long writes take locks after the manager has refused the right to do without them."""
+
+TABLES_MAX = 4096
+"""The tables of which the manager's replies are remembered."""
+
+LOST = "the transaction has lost its locks while its client was disconnected; run it again"
+
+
+class LockLink(Protocol):
+    """The members of a backend that its locks use. `Backend` documents those that it shares."""
+
+    @property
+    def last_number(self) -> int: ...
+
+    @property
+    def reaches_leader(self) -> bool:
+        """Whether a message to the manager can be sent now."""
+
+    def is_in_flight(self, number: int) -> bool: ...
+
+    def after_writes(self, number: int, callback: Callable[[], None]) -> None:
+        """Call a function once the writes up to an operation's number have their places in the log."""
+
+    def flush_locks(self) -> None:
+        """Have the client core send the outbox, after beginning a session if it has none."""
+
+    def hand_over(self, work: Callable[[], object]) -> None: ...
+
+    def call_later(self, seconds: float, callback: Callable[[], Any]) -> None: ...
+
+    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]: ...
+
+    def responding_storages(self) -> list[ProcessId]: ...
+
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]: ...
+
+
+def lock_timeout() -> LockNotAvailableError:
+    """Return the error of a wait that has lasted too long."""
+    return LockNotAvailableError("canceling statement due to lock timeout")
+
+
+class LastingDeadlockError(DeadlockError):
+    """A deadlock through a lock that the session keeps after the rollback, so a retry would meet it again."""
+
+
+def _deadlock(*, is_lasting: bool) -> DeadlockError:
+    kind = LastingDeadlockError if is_lasting else DeadlockError
+    return kind("deadlock detected; the transaction was rolled back, so run it again")
+
+
+@dataclass(slots=True, eq=False)
+class Waiter:
+    """The `context` of a request.
+
+    Attributes
+    ----------
+    borrows : bool
+        Whether a committing holder may lend it the row.
+    row : LockedRow or None
+        The row that the previous holder has committed or lent.
+    reply : Granted or None
+        The manager's, if that has decided the request.
+    table : TableSchema or None
+        The one whose lock in the Config it waits for.
+    """
+
+    done: Promise[None] = field(default_factory=Promise)
+    end_s: float | None = None
+    borrows: bool = False
+    row: LockedRow | None = None
+    reply: Granted | None = None
+    table: TableSchema | None = None
+
+
+class LockTable:
+    """The locks of the sessions that share a backend. It is thread-safe.
+
+    Attributes
+    ----------
+    writers : dict
+        The transactions that hold locks and have not begun to commit.
+    unlocked_writes : dict
+        By table, the number of the last operation that was sent without locks.
+    logging : dict
+        The holders that can have locks in the Config, each with a live view of those tables' ids.
+    replies : dict
+        By table, the manager's latest reply to a request for names.
+    wanted_tables : set of int
+        The tables for whose lock in the Config others have waited.
+    on_lost : callable
+        Called in the store's thread when transactions have lost their locks.
+    """
+
+    def __init__(self, backend: LockLink) -> None:
+        self.backend, self.mutex, self.queues = backend, new_mutex(), LockDelegate()
+        self.queues.owner_of, self.queues.written_tables = self.owner_of, self._written_tables
+        self.questions = Questions(self)
+        self.writers: dict[Locker, None] = {}
+        self.unlocked_writes: dict[int, int] = {}
+        self.implicit: dict[int, ImplicitLocks] = {}
+        self.logging: dict[Locker, Container[int]] = {}
+        self.replies: dict[int, Granted] = {}
+        self.wanted_tables: set[int] = set()
+        self.on_lost: Callable[[], None] = lambda: None
+        self._refused_until_s: dict[int, float] = {}
+        self._is_ticking = self._is_probing = False
+        self._reported_s = 0.0
+        answer_for_locks(self)
+
+    @staticmethod
+    def of(session: Any) -> LockTable:
+        """Return the table that a session's dispatcher uses."""
+        table: LockTable = session.root.unordered.backend.locks
+        return table
+
+    def open(self) -> None:
+        """Begin a session with the manager, if there is none, in order to receive notices and questions."""
+        self.backend.flush_locks()
+
+    # Writes without locks.
+
+    def unless_locked(self, tables: Collection[int], send: Callable[[], None]) -> bool:
+        """Call `send_unlocked` if no lock of any client could stop a write to the tables."""
+        queues = self.queues
+        with self.mutex:
+            is_free = not any(map(queues.counts.get, tables))
+            if is_free and not queues.owns_all:
+                is_free = not self._lacking_rights(tables)
+            if is_free and queues.table_holders:
+                is_free = not any(queues.may_block(each, LockMode.ROW_EXCLUSIVE) for each in tables)
+            if is_free:
+                self.send_unlocked(tables, send)
+            return is_free
+
+    def send_unlocked(self, tables: Collection[int], send: Callable[[], None]) -> None:
+        """Call `send` for a write that takes no row locks. A later lock reads after that write."""
+        with self.mutex:
+            send()
+            self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
+
+    def request_rights(self, tables: Collection[int]) -> Steps[bool]:
+        """Ask for the rights that `unless_locked` needs; return whether they were lacking and have come."""
+        now_s, holder = time.monotonic(), Holder(Party())
+        holder.is_weak = True
+        with self.mutex:
+            lacking = self._lacking_rights(tables)
+            if not lacking or any(now_s < self._refused_until_s.get(each, now_s) for each in tables):
+                return False
+            trials = [
+                Trial(holder, table, [], mode=LockMode.ROW_EXCLUSIVE if is_relation else None, n_wanted=0)
+                for table, is_relation in lacking
+            ]
+            waiters = [self.begin(each, 0.0) for each in trials if not self.queues.covers(each)]
+        self.wake()
+        for each in waiters:
+            yield each.done
+            each.done.result()
+        with self.mutex:
+            refused = {each.table: now_s + REFUSED_S for each in self._lacking_rights(tables)}
+            self._refused_until_s = {x: y for x, y in self._refused_until_s.items() if now_s < y} | refused
+        return not refused
+
+    def _lacking_rights(self, tables: Iterable[int]) -> list[Space]:
+        spaces = [Space(table, is_relation) for table in tables for is_relation in (False, True)]
+        return [each for each in spaces if not self.queues.may_write_unlocked(each)]
+
+    def is_being_written(self, table: int) -> bool:
+        """Return whether a table has locked rows here, or a write from `unless_locked` in flight."""
+        n_locked = self.queues.counts.get(table)
+        return bool(n_locked) or self.backend.is_in_flight(self.unlocked_writes.get(table, 0))
+
+    def _written_tables(self) -> list[int]:
+        return [table for table, number in self.unlocked_writes.items() if self.backend.is_in_flight(number)]
+
+    def has_active(self, since_s: float) -> bool:
+        """Return whether one of the `writers` has run a statement since a time, and does not wait."""
+        with self.mutex:
+            return any(each.active_s > since_s and each.wait is None for each in self.writers)
+
+    # Waits.
+
+    def begin(self, request: Wait | Trial, timeout_s: float) -> Waiter:
+        """Begin a request, or raise `DeadlockError` if it could never end.
+
+        The caller holds the mutex, and calls `wake` after releasing it.
+        """
+        queues = self.queues
+        if not isinstance(request, Trial):
+            if own := queues.own_blockers(request):
+                raise _deadlock(is_lasting=any(each.is_lasting for each in own))
+            if any(has_interrupted(cast("Locker", each).thread) for each in queues.holders_for(request)):
+                raise LockNotAvailableError(
+                    "a signal handler cannot wait for a lock of the code that it has interrupted; "
+                    "run the statement after the handler has returned"
+                )
+        if not self._is_ticking:
+            self.backend.call_later(TICK_S, self._tick)
+            self._is_ticking = True
+        now_s, waiter = time.monotonic(), request.context or Waiter()
+        request.context, waiter.end_s = waiter, now_s + timeout_s if timeout_s else None
+        if isinstance(request, Trial):
+            queues.begin_trial(request)
+        else:
+            queues.begin_wait(request, now_s)
+            queues.grant()  # The new wait can let a request pass its queue.
+        return waiter
+
+    def withdraw(self, request: Wait | Trial, error: Exception | None = None) -> None:
+        """End a request, with an `error` for its waiter, unless it has ended."""
+        with self.mutex:
+            is_open = request.holder.wait is request or request.number in self.queues.requests
+            if is_open:
+                self.queues.withdraw(request)
+                self.queues.grant()
+        if is_open and error is not None:
+            fail(request.context.done, error)
+        self.wake()
+
+    def watch(self, table: TableSchema, timeout_s: float) -> LoggedWait:
+        """Begin a wait for a change of a table's lock in the Config, for a caller that holds no locks."""
+        wait = LoggedWait(Holder(Party()), TableState.of(table), since_s=time.monotonic())
+        wait.context = Waiter(table=table)
+        with self.mutex:
+            self.begin(wait, timeout_s)
+        self.wake()
+        return wait
+
+    def owner_of(self, table: int) -> Locker | None:
+        """Return the holder whose transaction has locked a table in the Config."""
+        return next((holder for holder, tables in self.logging.items() if table in tables), None)
+
+    def sees_implicit(self, table: TableSchema) -> bool:
+        """Return whether the rows of the transaction that has fenced a table have locks."""
+        if table.id in self.implicit:
+            return True
+        reply = self.replies.get(table.id)
+        is_central = not self.queues.may_grant(table.id, is_relation=False, is_weak=True)
+        return is_central and reply is not None and table.locked_by in reply.examiners
+
+    def report_wait(self, tables: Iterable[TableSchema | None]) -> None:
+        """Report a wait for the transactions that have fenced some tables, which ends them if they are idle.
+
+        Storage passes this on, so that it also reaches the clients of the previous release.
+        """
+        if ids := tuple({x.id for x in tables if x is not None and x.fence and x.fence.is_lasting}):
+            with suppress(ClosedError):
+                for process in self.backend.responding_storages():
+                    self.backend.ask(process, partial(Waiting, tables=ids))
+
+    def all_waits(self) -> list[Wait]:
+        """Return the waits of every kind."""
+        with self.mutex:
+            return self.queues.all_waits()
+
+    def wake(self) -> None:
+        """Send the outbox, and resume the waiters that have their locks."""
+        if self.queues.outbox:
+            self.backend.flush_locks()
+        if self.queues.granted:
+            self.uninterrupted(self._wake)
+
+    def uninterrupted(self, work: Callable[[], None]) -> None:
+        """Call `work` where no signal handler runs. Calling it twice must be harmless."""
+        if is_main_thread():
+            self.backend.hand_over(work)
+        else:
+            work()
+
+    def _wake(self) -> None:
+        now_s = time.monotonic()
+        with self.mutex:
+            granted, self.queues.granted = self.queues.granted, {}
+            for each in granted:
+                cast("Locker", each.holder).active_s = now_s
+                if each.holder.wait is each:  # The grant was interrupted.
+                    self.queues.dequeue(each)
+        for each in granted:
+            if not each.context.done.done():
+                each.context.done.set_result(None)
+
+    def _tick(self) -> None:
+        now_s, queues = time.monotonic(), self.queues
+        self._wake()
+        with self.mutex:
+            requests = dict.fromkeys((*queues.all_waits(), *queues.requests.values()))
+            expired = [x for x in requests if x.context.end_s is not None and x.context.end_s <= now_s]
+            queues.tick(now_s)
+            blockers = chain.from_iterable(map(queues.holders_for, queues.all_waits()))
+            idle = _expiring(blockers, now_s)
+            self._is_ticking = bool(requests)
+            if self._is_ticking:
+                with suppress(ClosedError):
+                    self.backend.call_later(TICK_S, self._tick)
+        for each in expired:
+            self.withdraw(each, lock_timeout())
+        self.wake()
+        for holder in idle:
+            holder.close()
+        if now_s >= self._reported_s + WAIT_S / 4:
+            self._reported_s = now_s
+            self.report_wait(each.context.table for each in requests)
+        if queues.requests and not (self._is_probing or self.backend.reaches_leader):
+            self._probe()
+
+    def _probe(self) -> None:
+        """Let the requests to the manager fail when and as any other request to the leader would."""
+
+        def on_done(lookup: Future[Any]) -> None:
+            self._is_probing = False
+            if isinstance(error := lookup.exception(), Exception):
+                self.fail_requests(error)
+
+        self._is_probing = True
+        with suppress(ClosedError):
+            self.backend.refresh_catalog().add_done_callback(on_done)
+
+    def fail_requests(self, error: Exception) -> None:
+        """End all requests to the manager."""
+        with self.mutex:
+            requests = list(self.queues.requests.values())
+        for each in requests:
+            self.withdraw(each, error)
+
+    # For the client core and its driver, in the store's thread.
+
+    @property
+    def needs_report(self) -> bool:
+        """See `LockEndpoint.needs_report`."""
+        return self.queues.needs_report
+
+    def report(self) -> LockReport:
+        """See `LockEndpoint.report`."""
+        with self.mutex:
+            report = self.queues.report(time.monotonic())
+            self.questions.repeat()
+            return report
+
+    def take_requests(self) -> LockRequests | None:
+        """See `LockEndpoint.take_requests`."""
+        if not self.queues.outbox:
+            return None
+        with self.mutex:
+            items, self.queues.outbox = self.queues.outbox, []
+        return LockRequests(tuple(items))
+
+    def on_rejoined(self) -> None:
+        """Continue under a new identity. Advisory locks have ended with the old one."""
+        queues = self.queues
+        with self.mutex:
+            for name in [each for each in queues.holders if each[0] == ADVISORY]:
+                for holder in list(queues.holders[name]):
+                    queues.release(holder, [name])
+            queues.on_rejoined()
+            queues.grant()
+        self.wake()
+
+    def on_replies(self, replies: LockReplies) -> None:
+        """Handle a message of the manager."""
+        with self.mutex:
+            events = self.queues.on_replies(replies)
+            self._record(events)
+            idle = _expiring(events.wanted, time.monotonic())
+        for space in events.recalled:
+            number = self.unlocked_writes.get(space.table, 0)
+            self.backend.after_writes(number, partial(self._surrender, space))
+        for holder in events.lost:
+            cast("Locker", holder).lose(ConflictError(LOST))
+        if events.lost:
+            self.on_lost()
+        for wait, is_lasting in events.victims.items():
+            fail(wait.context.done, _deadlock(is_lasting=is_lasting))
+        for trial in (each for each in events.replies if isinstance(each, Trial)):
+            trial.context.done.set_result(None)
+        for each in idle:
+            each.close()
+        for item in events.others:
+            self.questions.on_item(item)
+        if self.queues.needs_report:
+            self.backend.flush_locks()
+        self.wake()
+
+    def _record(self, events: Events) -> None:
+        if len(self.replies) + len(self.wanted_tables) > TABLES_MAX:
+            self.replies, self.wanted_tables = {}, set()
+        self.wanted_tables.update(events.wanted_tables)
+        for request, reply in events.replies.items():
+            request.context.reply = reply
+            if reply is not None and isinstance(request, Trial) and request.mode is None:
+                self.replies[request.table] = reply
+
+    def _surrender(self, space: Space) -> None:
+        with self.mutex:
+            self.queues.surrender(space, time.monotonic())
+        self.wake()
+
+
+def _expiring(holders: Iterable[Holder], now_s: float) -> list[Locker]:
+    """Abort the idle ones among some holders, and return them. The caller holds the mutex."""
+    return [each for each in cast("dict[Locker, None]", dict.fromkeys(holders)) if each.expire(now_s)]
