@@ -357,6 +357,7 @@ DROPPED = "table was dropped"
 LOCKED = "a table is locked by a schema change or a bulk load"
 """Prefix of the refusal of a write or DDL that has to wait for a lock; part of the wire protocol."""
 
+SEALED = "a bulk load into table"
 NAME_LOCKED = "another session has locked this name"
 """The refusal of a named lock; part of the wire protocol."""
 

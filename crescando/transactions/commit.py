@@ -22,6 +22,7 @@ from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     LOCKED,
+    SEALED,
     ConflictError,
     CountUnknownError,
     InvariantError,
@@ -107,7 +108,7 @@ def commit(
         pending = sender.send_commit(request)
         on_sent()
         yield pending
-        if not _is_outdated(pending):
+        if not (_is_outdated(pending) or (yield from _await_load(pending, request, locker))):
             return position_of(pending)
     return (yield from resend(sender, request, on_sent, locker))
 
@@ -120,6 +121,17 @@ def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
 def _is_outdated(commit: Pending) -> bool:
     error = commit.exception()
     return isinstance(error, SchemaChanged) or (isinstance(error, ConflictError) and LOCKED in str(error))
+
+
+def _await_load(commit: Pending, request: Request, locker: Locker | None) -> Steps[bool]:
+    """If the commit of another client's load has aborted one with locks, wait for it and return True."""
+    error = commit.exception()
+    if locker is None or not (isinstance(error, ConflictError) and str(error).startswith(SEALED)):
+        return False
+    yield from locker.exclude_loads(
+        {x.schema.shared_id for x in request.steps if x.shape.columns and x.schema}
+    )
+    return True
 
 
 def resend(
@@ -151,7 +163,7 @@ def resend(
             pending = sender.send_commit(passing)
             on_sent()
             yield pending
-            if not _is_outdated(pending):
+            if not (_is_outdated(pending) or (yield from _await_load(pending, request, locker))):
                 if passage is None or not isinstance(pending.exception(), ConflictError):
                     return position_of(pending)
                 is_blocked = yield from _is_blocked(sender, passage, tables)

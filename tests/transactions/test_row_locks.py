@@ -322,13 +322,15 @@ def test_an_upsert_that_races_with_another_client_conflicts_instead_of_violating
 
 @pytest.mark.parametrize(("strength", "conflicts"), [("UPDATE", True), ("SHARE", False)])
 @pytest.mark.parametrize("n_storages", [1, 2])
-def test_a_lock_of_another_client_counts_although_it_changes_nothing(n_storages, strength, conflicts):
+def test_a_lock_that_the_manager_has_not_seen_counts_at_the_commit(n_storages, strength, conflicts):
+    """The other client grants all locks itself, as one of the previous release does."""
     with (
         crescando.open(storages=n_storages, replication=n_storages) as store,
         store.session("other") as other,
     ):
         store.sql("CREATE TABLE rooms (id INT PRIMARY KEY)")
         store.sql("INSERT INTO rooms VALUES (1), (2)")
+        LockTable.of(other._dispatcher).queues.owns_all = True
         first, second, third = store.begin(locks=True), other.begin(locks=True), other.begin(locks=True)
         for tx, key in ((first, 1), (second, 1), (third, 2)):
             tx.sql(f"SELECT * FROM rooms WHERE id = {key} FOR {strength}")

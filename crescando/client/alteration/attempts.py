@@ -115,17 +115,16 @@ class SchemaChange:
         if (table := locked_table(self.backend.catalog(), refusal)) is None:
             return
         if (for_table := current_waits().for_table) is None:
-            self._await_turn(table)
+            self._await_turn(table.id, table)
         elif table.blocks_writes:
             await_unlocked(table)
         else:
             with self.beside_writers():
                 interruptibly(for_table(table))
 
-    def _await_turn(self, table: TableSchema) -> None:
+    def _await_turn(self, table_id: int, table: TableSchema) -> None:
         check = current_waits().check
-        self._locks.wanted_tables.discard(table.id)
-        interruptibly(await_turn(self.dispatcher, table), lambda: check() if self.left_s else None)
+        interruptibly(await_turn(self.dispatcher, table, table_id), lambda: check() if self.left_s else None)
 
     def announce(self, names: Iterable[str]) -> None:
         """Let the session's held writes finish, or its transaction object, before tables get new versions.
@@ -193,10 +192,9 @@ class SchemaChange:
         tables = list(schemas)
         if self.dispatcher.draft is None:
             # Successive changes would otherwise starve the writers that wait for them.
-            self._locks.open()
             for each in tables:
-                if each.id in self._locks.wanted_tables and not each.locked_by:
-                    self._await_turn(each)
+                if (wanted := self._locks.take_wanted(each)) is not None and not each.locked_by:
+                    self._await_turn(wanted, each)
         held = self.wait(try_lock_steps(self.dispatcher, tables))
         try:
             with holding(self.dispatcher, held):

@@ -169,9 +169,12 @@ def await_change(dispatcher: Dispatcher, table: TableSchema) -> Steps[None]:
     return _await_logged(dispatcher, TableState.of(table), table)
 
 
-def await_turn(dispatcher: Dispatcher, table: TableSchema) -> Steps[None]:
-    """Wait until a table has no lock, and those that have waited for it before have had their turns."""
-    return _await_logged(dispatcher, TableTurn(table.id), table)
+def await_turn(dispatcher: Dispatcher, table: TableSchema, table_id: int) -> Steps[None]:
+    """Wait until a table has no lock, and its earlier waiters have had their turns.
+
+    `table_id` is the id under which those have known the table, which a rewrite changes.
+    """
+    return _await_logged(dispatcher, TableTurn(table_id), table)
 
 
 def _await_logged(dispatcher: Dispatcher, lock: LoggedLock, table: TableSchema) -> Steps[None]:
@@ -233,7 +236,7 @@ def lock_steps(
                 raise
             obstacle = locked_table(catalog, error.reason)
         if obstacle is not None:
-            yield from await_turn(dispatcher, obstacle)
+            yield from await_turn(dispatcher, obstacle, obstacle.id)
 
 
 def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Future[Catalog] | None:

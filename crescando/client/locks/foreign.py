@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from crescando.client.futures.waiting import Steps
+from crescando.errors import CrescandoError
 from crescando.locking.messages import Question
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import Name
@@ -28,11 +31,47 @@ WireName = tuple[int, tuple[int, ...], Key]
 Locks = dict[Name, dict[Hashable, LockStrength]]
 """The holders of some names. Each is a `Locker`, or another client with its number for one."""
 
+Coverage = dict[Name, tuple[LockStrength, bool]]
+"""The strength of the implicit lock on some names, and whether its holder now has that explicitly."""
+
+Answering = Callable[[bytes | None], None]
+
 _LOCKS, _WRITTEN, _EXAMINE = "locks", "written", "examine"
+
+
+class LockQuestion(msgspec.Struct, frozen=True, array_like=True):
+    """A question of a `holder` about a table, and about some of its names, which may have primary `keys`."""
+
+    table: int
+    holder: int
+    names: Sequence[WireName] = ()
+    keys: Sequence[Key] = ()
+
+
+class LockAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to any of the topics.
+
+    Attributes
+    ----------
+    locks : sequence
+        The locked rows, each with the number of its holder and its strength.
+    states : sequence
+        For each name, whether a holder has written its row, or None if it has no holder.
+    covered : sequence
+        The index of each name that has an implicit lock, followed by its `Coverage`.
+    """
+
+    locks: Sequence[tuple[WireName, int, LockStrength]] = ()
+    states: Sequence[bool | None] = ()
+    covered: Sequence[tuple[int, LockStrength, bool]] = ()
+
 
 _encode = msgspec.msgpack.encode
 
-Answering = Callable[[bytes | None], None]
+
+def _question_in(question: Question) -> LockQuestion:
+    asked = msgspec.msgpack.decode(question.body, type=LockQuestion)
+    return replace(asked, names=list(map(_restored, asked.names)), keys=list(map(_restored_key, asked.keys)))
 
 
 def answer_for_locks(table: LockTable) -> None:
@@ -50,12 +89,13 @@ def _restored_key(values: Key) -> Key:
     return tuple([each if each == each else math.nan for each in values])
 
 
-def _ask_sharers(locker: Locker, table: int, topic: str, body: object) -> Steps[dict[ProcessId, bytes]]:
-    """Ask the other clients that have locked names in a table."""
-    if not (clients := (yield from locker.sharers(table))):
+def _ask(
+    locker: Locker, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
+) -> Steps[dict[ProcessId, LockAnswer]]:
+    if not clients:
         return {}
-    yield (asked := locker.table.questions.ask(topic, _encode(body), clients))
-    return asked.result()
+    yield (asked := locker.table.questions.ask(topic, _encode(question), clients))
+    return {client: msgspec.msgpack.decode(body, type=LockAnswer) for client, body in asked.result().items()}
 
 
 # The locked rows of a table.
@@ -74,17 +114,19 @@ def local_locks(table: LockTable, table_id: int, without: Locker | None) -> Lock
 
 def locks_of_others(locker: Locker, table: int) -> Steps[Locks]:
     """Return the row locks that all other transactions hold in a table."""
-    answers = yield from _ask_sharers(locker, table, _LOCKS, table)
+    clients = yield from locker.sharers(table)
+    answers = yield from _ask(locker, _LOCKS, LockQuestion(table, locker.number), clients)
     locks = local_locks(locker.table, table, locker)
-    for client, body in answers.items():
-        for name, number, held in msgspec.msgpack.decode(body, type=list[tuple[WireName, int, int]]):
-            locks.setdefault(_restored(name), {})[client, number] = LockStrength(held)
+    for client, answer in answers.items():
+        for name, number, strength in answer.locks:
+            locks.setdefault(_restored(name), {})[client, number] = strength
     return locks
 
 
 def _on_locks(table: LockTable, question: Question, answer: Answering) -> None:
-    locks = local_locks(table, msgspec.msgpack.decode(question.body, type=int), None)
-    answer(_encode([(name, cast("Locker", x).number, y) for name in locks for x, y in locks[name].items()]))
+    locks = local_locks(table, _question_in(question).table, None)
+    listed = [(name, cast("Locker", x).number, held) for name in locks for x, held in locks[name].items()]
+    answer(_encode(LockAnswer(locks=listed)))
 
 
 # Whether locked rows have been written.
@@ -94,9 +136,9 @@ def only_locked(locker: Locker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[
     """Return those of some primary keys that other transactions have locked, but that none has written."""
     if not rows:
         return []
-    answers = yield from _ask_sharers(locker, rows[0][0][0], _WRITTEN, rows)
-    states = [_states(locker.table, rows, locker)]
-    states += (msgspec.msgpack.decode(each, type=list[bool | None]) for each in answers.values())
+    question = LockQuestion(rows[0][0][0], locker.number, *zip(*rows, strict=True))
+    answers = yield from _ask(locker, _WRITTEN, question, (yield from locker.sharers(question.table)))
+    states = [_states(locker.table, rows, locker), *(each.states for each in answers.values())]
     return [key for (_, key), *own in zip(rows, *states, strict=True) if False in own and True not in own]
 
 
@@ -114,14 +156,11 @@ def _states(table: LockTable, rows: Iterable[tuple[Name, Key]], without: Locker 
 
 
 def _on_written(table: LockTable, question: Question, answer: Answering) -> None:
-    rows = msgspec.msgpack.decode(question.body, type=list[tuple[WireName, Key]])
-    answer(_encode(_states(table, [(_restored(name), _restored_key(key)) for name, key in rows], None)))
+    asked = _question_in(question)
+    answer(_encode(LockAnswer(states=_states(table, zip(asked.names, asked.keys, strict=True), None))))
 
 
 # Implicit locks.
-
-Coverage = dict[Name, tuple[LockStrength, bool]]
-"""The strength of the implicit lock on some names, and whether its holder now has that explicitly."""
 
 
 def examine_everywhere(
@@ -132,28 +171,26 @@ def examine_everywhere(
     implicit = locker.table.implicit.get(names[0][0])
     if implicit is not None and implicit.holder is not locker:
         coverage = yield from implicit.examine(locker, names)
-    if clients:
-        yield (asked := locker.table.questions.ask(_EXAMINE, _encode((locker.number, names)), clients))
-        for body in asked.result().values():
-            for index, held, is_explicit in msgspec.msgpack.decode(body, type=list[tuple[int, int, bool]]):
-                coverage[names[index]] = LockStrength(held), is_explicit
+    answers = yield from _ask(locker, _EXAMINE, LockQuestion(names[0][0], locker.number, names), clients)
+    for answer in answers.values():
+        coverage.update((names[at], (strength, is_explicit)) for at, strength, is_explicit in answer.covered)
     return coverage
 
 
 def _on_examine(table: LockTable, question: Question, answer: Answering) -> None:
-    number, wire_names = msgspec.msgpack.decode(question.body, type=tuple[int, list[WireName]])
-    names = list(map(_restored, wire_names))
-    if (implicit := table.implicit.get(names[0][0])) is None:
+    asked = _question_in(question)
+    if (implicit := table.implicit.get(asked.table)) is None:
         answer(None)
         return
 
     def steps() -> Steps[None]:
-        body = None
+        coverage: Coverage = {}
         try:
-            coverage = yield from implicit.examine((question.client, number), names)
-            body = _encode([(at, *coverage[name]) for at, name in enumerate(names) if name in coverage])
-        except Exception:  # noqa: BLE001  # The holder has ended. Validation covers any other cause.
-            pass
-        answer(body)
+            # It fails if the holder has ended. Validation covers any other cause.
+            with suppress(CrescandoError):
+                coverage = yield from implicit.examine((question.client, asked.holder), asked.names)
+        finally:
+            covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
+            answer(_encode(LockAnswer(covered=covered)))
 
     implicit.spawn(steps())

@@ -575,6 +575,11 @@ class Locker(Holder):
                 return begin()
         yield from self._without_loads([table for table, _ in self.tables], begin, has_timeout=False)
 
+    def exclude_loads(self, tables: Collection[int]) -> Steps[None]:
+        """Wait for the commits of all clients' bulk loads of some tables, and keep later ones waiting."""
+        for table in sorted(tables):
+            yield from self.acquire(_gate_of(table), LockStrength.KEY_SHARE, has_timeout=False)
+
     def begin_load(self, tables: Collection[int]) -> Steps[None]:
         """Stop the row locks and commits of others in some tables, and wait for the commits in progress."""
         for table in sorted(tables):

@@ -136,8 +136,6 @@ class LockTable:
         The holders that can have locks in the Config, each with a live view of those tables' ids.
     replies : dict
         By table, the manager's latest reply to a request for names.
-    wanted_tables : set of int
-        The tables for whose lock in the Config others have waited.
     on_lost : callable
         Called in the store's thread when transactions have lost their locks.
     """
@@ -151,7 +149,10 @@ class LockTable:
         self.implicit: dict[int, ImplicitLocks] = {}
         self.logging: dict[Locker, Container[int]] = {}
         self.replies: dict[int, Granted] = {}
-        self.wanted_tables: set[int] = set()
+        self._wanted_tables: set[int] = set()
+        """The tables for whose lock in the Config others have waited."""
+        self._locked_ids: dict[int, int] = {}
+        """By `stable_id`, the id with which a table was last passed to `take_wanted`."""
         self.on_lost: Callable[[], None] = lambda: None
         self._refused_until_s: dict[int, float] = {}
         self._is_ticking = self._is_probing = False
@@ -191,17 +192,12 @@ class LockTable:
 
     def request_rights(self, tables: Collection[int]) -> Steps[bool]:
         """Ask for the rights that `unless_locked` needs; return whether they were lacking and have come."""
-        now_s, holder = time.monotonic(), Holder(Party())
-        holder.is_weak = True
+        now_s = time.monotonic()
         with self.mutex:
             lacking = self._lacking_rights(tables)
             if not lacking or any(now_s < self._refused_until_s.get(each, now_s) for each in tables):
                 return False
-            trials = [
-                Trial(holder, table, [], mode=LockMode.ROW_EXCLUSIVE if is_relation else None, n_wanted=0)
-                for table, is_relation in lacking
-            ]
-            waiters = [self.begin(each, 0.0) for each in trials if not self.queues.covers(each)]
+            waiters = [self.begin(x, 0.0) for x in map(_weak_trial, lacking) if not self.queues.covers(x)]
         self.wake()
         for each in waiters:
             yield each.done
@@ -279,6 +275,19 @@ class LockTable:
     def owner_of(self, table: int) -> Locker | None:
         """Return the holder whose transaction has locked a table in the Config."""
         return next((holder for holder, tables in self.logging.items() if table in tables), None)
+
+    def take_wanted(self, table: TableSchema) -> int | None:
+        """Before locking a table in the Config, return its id at the last time if others then had to wait."""
+        self.open()
+        with self.mutex:
+            last = self._locked_ids.get(table.stable_id)
+            if len(self._locked_ids) > TABLES_MAX:
+                self._locked_ids.clear()
+            self._locked_ids[table.stable_id] = table.id
+            if last not in self._wanted_tables:
+                return None
+            self._wanted_tables.remove(last)
+            return last
 
     def sees_implicit(self, table: TableSchema) -> bool:
         """Return whether the rows of the transaction that has fenced a table have locks."""
@@ -431,9 +440,9 @@ class LockTable:
         self.wake()
 
     def _record(self, events: Events) -> None:
-        if len(self.replies) + len(self.wanted_tables) > TABLES_MAX:
-            self.replies, self.wanted_tables = {}, set()
-        self.wanted_tables.update(events.wanted_tables)
+        if len(self.replies) + len(self._wanted_tables) > TABLES_MAX:
+            self.replies, self._wanted_tables = {}, set()
+        self._wanted_tables.update(events.wanted_tables)
         for request, reply in events.replies.items():
             request.context.reply = reply
             if reply is not None and isinstance(request, Trial) and request.mode is None:
@@ -443,6 +452,15 @@ class LockTable:
         with self.mutex:
             self.queues.surrender(space, time.monotonic())
         self.wake()
+
+
+def _weak_trial(space: Space) -> Trial:
+    """Return a request for no lock, after which the manager delegates a space if it can."""
+    holder = Holder(Party())
+    holder.is_weak = True
+    return Trial(
+        holder, space.table, [], mode=LockMode.ROW_EXCLUSIVE if space.is_relation else None, n_wanted=0
+    )
 
 
 def _expiring(holders: Iterable[Holder], now_s: float) -> list[Locker]:

@@ -24,7 +24,7 @@ from crescando.engine.base import Failed, Results
 from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operation, Parameter, Shape, is_fork
 from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
-from crescando.errors import LOCKED, StatementError
+from crescando.errors import LOCKED, SEALED, StatementError
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
@@ -344,7 +344,7 @@ def _refusal(
         # Keys reserved by a load would reject rows, which no read could foresee.
         loads = config.loads.open if step.shape.columns or type(step.shape) is MergeShape else ()
         if loads and any(x.is_sealed and x.table == schema.id for x in loads):
-            reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
+            reason = f"{SEALED} {schema.name!r} is being committed; run the transaction again"
             return Failed(first.number, first.position, (), CONFLICT, (), reason)
         if not (is_void or is_exempt) and type(step.shape) is not MergeShape:
             if len(accepted) >= ACCEPTED_MAX:
