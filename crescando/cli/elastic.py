@@ -137,7 +137,7 @@ def register(commands: Any) -> None:
         default=-1,
         help="start after this log position (default: the oldest retained event)",
     )
-    top = _add_command(commands, "top", _top, "show live statistics for each node")
+    top = _add_command(commands, "top", _top, "show live statistics for each node, and waits for locks")
     top.add_argument(
         "--every",
         type=seconds,
@@ -299,9 +299,11 @@ def _events(args: argparse.Namespace) -> int:
 
 
 def _top(args: argparse.Namespace) -> int:
+    from crescando.cli.waits import format_waits
     from crescando.nodes.monitor.statements import being_prepared
 
-    with _cluster(args) as cluster:
+    with connected(*find_file(args.file)) as store:
+        cluster = store.cluster
         before: dict[str, dict[str, int]] = {}
         n_reports = 0
         since_s = time.monotonic()
@@ -314,6 +316,8 @@ def _top(args: argparse.Namespace) -> int:
                 print(_format_counters(before, counters, now_s - since_s), flush=True)
                 if statements := being_prepared(processes):
                     print(f"\n{_format_statements(statements)}", flush=True)
+                if waits := format_waits(store, cluster._description.cluster_level):
+                    print(f"\n{waits}", flush=True)
             before, since_s, n_reports = counters, now_s, n_reports + 1
             if n_reports == args.times:
                 return 0

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -94,6 +95,31 @@ def test_clients_work_as_with_an_embedded_store(file: ClusterFile, folder: Path)
             return answer.rows()
 
     assert asyncio.run(ask()) == [(7, "9F")]
+
+
+def test_top_shows_who_waits_for_whom(
+    file: ClusterFile, folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def shows_the_wait() -> bool:
+        assert main(["top", "--times", "1"]) == 0
+        shown = capsys.readouterr().out
+        return "a row of contended" in shown and "blocked by" in shown
+
+    with (
+        crescando.connect(url(file), tls=folder / "certs") as first,
+        crescando.connect(url(file), tls=folder / "certs") as second,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        first.sql("CREATE TABLE contended (id int PRIMARY KEY, n int)")
+        first.sql("INSERT INTO contended VALUES (1, 0)")
+        update = "UPDATE contended SET n = n + 1 WHERE id = 1"
+        with second.begin(locks=True) as waiter:
+            with first.begin(locks=True) as holder:
+                holder.sql(update)
+                waiting = pool.submit(waiter.sql, update)
+                until(shows_the_wait, "top shows the wait")
+            waiting.result(PATIENCE_S)
+        first.sql("DROP TABLE contended")
 
 
 def test_strangers_and_wrong_addresses_are_told_why(file: ClusterFile, folder: Path, tmp_path: Path) -> None:

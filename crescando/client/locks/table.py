@@ -23,6 +23,7 @@ from crescando._threads import Future, is_main_thread, new_mutex
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import answer_for_locks
+from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
 from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotAvailableError
 from crescando.locking.delegate import Events, LockDelegate, Trial
@@ -144,6 +145,7 @@ class LockTable:
         self.backend, self.mutex, self.queues = backend, new_mutex(), LockDelegate()
         self.queues.owner_of, self.queues.written_tables = self.owner_of, self._written_tables
         self.questions = Questions(self)
+        self.listing = Listing(self)
         self.writers: dict[Locker, None] = {}
         self.unlocked_writes: dict[int, int] = {}
         self.implicit: dict[int, ImplicitLocks] = {}

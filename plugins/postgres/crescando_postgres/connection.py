@@ -79,7 +79,7 @@ class Host(Protocol):
     def remove(self, connection: Connection, process_id: int) -> None:
         """Forget a connection that has ended."""
 
-    def cancel(self, process_id: int, key: bytes) -> None:
+    async def cancel(self, process_id: int, key: bytes) -> None:
         """Serve a CancelRequest."""
 
 
@@ -231,7 +231,7 @@ class Connection(asyncio.BufferedProtocol):
                     | await self._server.shared.databases.enter(parameters["database"], self.terminate),
                     name,
                 )
-                session.register(self.terminate)
+                session.register(self.terminate, self.cancel)
                 await self._reader.run(self._serve(session))
                 ending = "closed"
         except (asyncio.CancelledError, EOFError):
@@ -277,7 +277,8 @@ class Connection(asyncio.BufferedProtocol):
             code, body = int.from_bytes(packet[:4]), packet[4:]
             if code == _CANCEL_REQUEST:
                 # Accepted without TLS too, because libpq before version 17 never encrypts it.
-                self._server.cancel(int.from_bytes(body[:4]), body[4:])
+                # The client waits for the close, so that the request cannot reach its next statement.
+                await self._server.cancel(int.from_bytes(body[:4]), body[4:])
                 return None
             if code not in negotiable or body:
                 return self._accept_startup(code, body)

@@ -15,7 +15,8 @@ from crescando._logs import get_logger
 from crescando.errors import SpecError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth
-from crescando_postgres.activity import signals  # noqa: F401  # Registers its functions.
+from crescando_postgres.activity import signals, views  # noqa: F401  # They register functions and views.
+from crescando_postgres.activity.forwarding import CancelForwarder
 from crescando_postgres.activity.monitor import Monitor
 from crescando_postgres.connection import READ_AHEAD_BYTES, Connection
 from crescando_postgres.endpoint import BACKLOG, DEFAULT_ADDRESS, Endpoint
@@ -81,6 +82,7 @@ class Server:
         self.shared = Shared(store)
         self.defaults = {"max_connections": str(self.limits.max_connections)}
         self._monitor = Monitor(store, self.shared.backends, self.limits.max_connections)
+        self._forwarder = CancelForwarder(self.shared.peers)
         self._has_logged_stop = False
         self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
@@ -113,6 +115,7 @@ class Server:
         sockets = self.endpoint.bind()
         self._check()
         self._monitor.watch()
+        self.shared.peers.add(self.shared.backends)
         SPARES.keep_for(self)
         for each in sockets:
             self._listeners.append(
@@ -168,6 +171,8 @@ class Server:
             _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
             if unfinished:
                 _log.warning("%d sessions did not close within %g s", len(unfinished), _SHUTDOWN_S)
+        self.shared.peers.remove(self.shared.backends)
+        await self._forwarder.close()
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -228,10 +233,12 @@ class Server:
         self._pending.pop(connection, None)
         self._admitted.pop(process_id, None)
 
-    def cancel(self, process_id: int, key: bytes) -> None:
-        """Serve a CancelRequest."""
+    async def cancel(self, process_id: int, key: bytes) -> None:
+        """Serve a CancelRequest, which a load balancer may have sent here for another server."""
         if process_id in self._admitted:
             self._admitted[process_id].cancel(key)
+        else:
+            await self._forwarder.forward(process_id, key)
 
 
 def connection_url(endpoint: Endpoint, user: str, password: str | None = None) -> str:

@@ -164,6 +164,7 @@ def test_a_database_in_use_needs_force(servers, where, monkeypatch):  # noqa: F8
 
 def test_a_session_does_not_enter_a_recreated_database(servers, monkeypatch):  # noqa: F811
     monkeypatch.setattr(databases.Databases, "end_orphans", lambda _: None)  # The timer has not fired yet.
+    monkeypatch.setattr(databases.Peers, "_targets", lambda *_: [])  # The signal of FORCE is lost.
     with connect(servers[0]) as admin:
         admin.execute("CREATE DATABASE again")
         with connect(servers[1], "again") as old:

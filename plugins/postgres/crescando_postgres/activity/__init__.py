@@ -1,1 +1,1 @@
-"""What the server is doing: its sessions and their locks in SQL, the slow log, readiness and metrics."""
+"""What the servers are doing: their sessions and locks in SQL, the slow log, readiness and metrics."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections import defaultdict
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from time import time
 from typing import TYPE_CHECKING
 
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
+from crescando.client.locks.listing import awaited_kind
 from crescando_postgres.activity.statements import StatementStatistics
 
 if TYPE_CHECKING:
@@ -32,7 +34,7 @@ Totals = defaultdict[str, float]
 
 @dataclass(frozen=True, eq=False)
 class Backend:
-    """A session as others see it. Any thread may read it; only the loop may `cancel` or `terminate` it."""
+    """A session as others see it. Any thread may read it; only its `loop` may cancel or terminate it."""
 
     pid: int
     role: int
@@ -44,7 +46,9 @@ class Backend:
     locks: AdvisoryLocks
     output: Output
     awaits_client: Callable[[], bool]
+    loop: asyncio.AbstractEventLoop
     cancel: Callable[[], None]
+    cancel_with_key: Callable[[bytes], None]
     terminate: Callable[[PgError], None]
 
     @property
@@ -56,6 +60,17 @@ class Backend:
         if transaction.is_explicit:
             return ABORTED if transaction.is_failed else IN_TRANSACTION
         return ACTIVE if transaction.activity.transaction_s else IDLE
+
+    @property
+    def wait_event(self) -> tuple[str, str] | tuple[None, None]:
+        """The type and the name of what the session waits for."""
+        if self.output.is_blocked:
+            return "Client", "ClientWrite"
+        if self.awaits_client():
+            return "Client", "ClientRead"
+        if kind := "advisory" if self.locks.awaited else awaited_kind(self.store._dispatcher.party):
+            return "Lock", kind
+        return ("Timeout", "PgSleep") if self.transaction.activity.is_sleeping else (None, None)
 
 
 class Backends:
@@ -96,7 +111,6 @@ class Backends:
         totals = defaultdict(lambda: Totals(int), ended)
         for each in backends:
             _add(totals[each.database], each)
-            totals[each.database]["open"] += 1
         return totals
 
     def _key(self, database: str) -> tuple[str, int]:

@@ -13,7 +13,6 @@ from typing import Any, get_args
 import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
 from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
-from crescando_postgres.activity.views import wait_event
 from crescando_postgres.follow.progress.freshness import all_statuses
 from crescando_postgres.follow.progress.gate import is_copying
 from crescando_postgres.follow.status import State
@@ -58,7 +57,7 @@ class Monitor(ServiceMonitor):
     def _sessions(self) -> tuple[Counter[str], int]:
         """Count the sessions by state, and those that wait for a lock."""
         backends = self._backends.all()
-        return Counter(x.state for x in backends), sum(wait_event(x)[0] == "Lock" for x in backends)
+        return Counter(x.state for x in backends), sum(x.wait_event[0] == "Lock" for x in backends)
 
     def _families(self) -> Iterator[Family]:
         (states, n_waiting), totals = self._sessions(), self._backends.totals()

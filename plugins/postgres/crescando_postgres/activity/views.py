@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
-from weakref import WeakKeyDictionary
+from functools import partial
 
 from crescando.sql.search_path import SearchPath
-from crescando.transactions.lock_listing import Holder, awaited_kind, list_locks
 from crescando_postgres.access.roles import MAIN, roles_of
-from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
+from crescando_postgres.activity.records import ListedSession, SessionRecord
 from crescando_postgres.activity.statements import Entry
-from crescando_postgres.auth import without_password
 from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
 from crescando_postgres.errors import PgError
@@ -21,11 +19,8 @@ from crescando_postgres.follow.status import statuses
 from crescando_postgres.session.state import SessionState
 from crescando_postgres.types import table_oid
 
-SHOWN_LENGTH_MAX = 1023
-
 _HIDDEN = "<insufficient privilege>"
 _COUNTERS = {
-    "numbackends": "open",
     "xact_commit": "commit",
     "xact_rollback": "rollback",
     "tup_inserted": "insert",
@@ -36,57 +31,42 @@ _COUNTERS = {
     **{f"sessions_{each}": each for each in ("abandoned", "fatal", "killed")},
 }
 
-_listings = WeakKeyDictionary[SessionState, dict[int, Holder]]()
-"""The locks as each running statement first saw them, so that its self-joins are consistent."""
-
 
 def _timestamp(seconds: float) -> datetime | None:
     return datetime.fromtimestamp(seconds, UTC) if seconds else None
 
 
-def wait_event(backend: Backend) -> tuple[str, str] | tuple[None, None]:
-    """Return the type and the name of what a session waits for."""
-    if backend.output.is_blocked:
-        return "Client", "ClientWrite"
-    if backend.awaits_client():
-        return "Client", "ClientRead"
-    if kind := "advisory" if backend.locks.awaited else awaited_kind(backend.store._dispatcher):
-        return "Lock", kind
-    return ("Timeout", "PgSleep") if backend.transaction.activity.is_sleeping else (None, None)
-
-
 @rows_of("pg_stat_activity", "session")
 def _sessions(session: SessionState) -> Iterator[Row]:
     roles, nulls = roles_of(session.store.schemas()), dict.fromkeys(RELATIONS["pg_stat_activity"].columns)
-    for each in session.backends.all():
-        role = roles.by_oid.get(each.role)
+    for pid, each in session.all_sessions.items():
+        record = each.record
+        role = roles.by_oid.get(record.role)
         yield {
             **nulls,
-            "datid": session.snapshot.databases.get(each.database),
-            "datname": each.database,
-            "pid": each.pid,
-            "usesysid": each.role,
+            "datid": session.snapshot.databases.get(record.database),
+            "datname": record.database,
+            "pid": pid,
+            "usesysid": record.role,
             "usename": role and role.name,
-            "application_name": each.settings.get("application_name"),
-            **(_details(each) if roles.may_see(session.guard.role, each.role) else {"query": _HIDDEN}),
+            "application_name": record.application_name,
+            **(_details(each) if roles.may_see(session.guard.role, record.role) else {"query": _HIDDEN}),
         }
 
 
-def _details(backend: Backend) -> Row:
-    activity, state, (kind, event) = backend.transaction.activity, backend.state, wait_event(backend)
-    # A transaction that AND CHAIN has begun has no statement yet.
-    transaction_s = 0.0 if state in (IDLE, ABORTED) else activity.transaction_s or activity.began_s
+def _details(listed: ListedSession) -> Row:
+    record = listed.record
     return {
-        "client_addr": backend.address[0],
-        "client_port": backend.address[1],
-        "backend_start": _timestamp(activity.connected_s),
-        "xact_start": _timestamp(transaction_s),
-        "query_start": _timestamp(activity.began_s),
-        "state_change": _timestamp(activity.began_s if state == ACTIVE else activity.ended_s),
-        "wait_event_type": kind,
-        "wait_event": event,
-        "state": state,
-        "query": without_password(activity.query[:SHOWN_LENGTH_MAX]),
+        "client_addr": record.address[0],
+        "client_port": record.address[1],
+        "backend_start": _timestamp(record.connected_s),
+        "xact_start": _timestamp(record.transaction_s),
+        "query_start": _timestamp(record.query_s),
+        "state_change": _timestamp(record.changed_s),
+        "wait_event_type": record.wait_event[0],
+        "wait_event": record.wait_event[1],
+        "state": record.state,
+        "query": listed.query,
         "backend_type": "client backend",
     }
 
@@ -141,51 +121,45 @@ def _reset_statements(session: SessionState, userid: int = 0, dbid: int = 0, que
     return ""
 
 
-def _listing(session: SessionState) -> dict[int, Holder]:
-    if session not in _listings:
-        dispatchers = {each.pid: each.store._dispatcher for each in session.backends.all()}
-        _listings[session] = list_locks(session.store._dispatcher, dispatchers)
-    return _listings[session]
-
-
 @FUNCTIONS.define("pg_blocking_pids", "int4 -> _int4", reads_schemas=True)
 def _blocking_pids(session: SessionState, pid: int) -> list[int]:
-    return sorted(_listing(session).get(pid, Holder()).blockers)
+    listed = session.all_sessions.get(pid)
+    return [] if listed is None else sorted(listed.blocking_pids)
 
 
 @rows_of("pg_locks", "session")
 def _locks(session: SessionState) -> Iterator[Row]:
-    backends, nulls = session.backends, dict.fromkeys(RELATIONS["pg_locks"].columns)
-    tables = {
-        x.id: table_oid(x) for store in (backends.store, session.store) for x in store.schemas().values()
-    }
-    for pid, holder in _listing(session).items():
-        if backend := backends.get(pid):
-            activity = backend.transaction.activity
-            common = {
-                "database": session.snapshot.databases.get(backend.database),
-                "virtualtransaction": f"{pid}/{activity.n_commits + activity.counts['rollback']}",
-                "pid": pid,
-                "fastpath": False,
-            }
-            yield from (nulls | common | x for x in (*_data_locks(holder, tables), *_advisory_locks(backend)))
+    stores, nulls = (session.backends.store, session.store), dict.fromkeys(RELATIONS["pg_locks"].columns)
+    tables = {x.id: table_oid(x) for store in stores for x in store.schemas().values()}
+    # Rows are numbered, because their hashes would reveal keys to a login that cannot read them.
+    numbers: dict[tuple[int, bytes], int] = {}
+    for pid, each in session.all_sessions.items():
+        common = {
+            "database": session.snapshot.databases.get(each.record.database),
+            "virtualtransaction": f"{pid}/{each.record.n_transactions}",
+            "pid": pid,
+            "fastpath": False,
+        }
+        for row in (*_data_locks(each, tables, numbers), *_advisory_locks(each.record)):
+            yield nulls | common | row
 
 
-def _data_locks(holder: Holder, tables: dict[int, int]) -> Iterator[Row]:
-    for lock in filter(None, (*holder.held, holder.awaited)):
-        row: Row = {"locktype": lock.kind, "relation": tables.get(lock.table), "granted": lock in holder.held}
-        if lock.kind == "tuple":
-            row["page"], row["tuple"] = divmod(lock.number, 1 << 15)
-        elif lock.kind == "object":
-            row["objid"] = lock.number
+def _data_locks(
+    listed: ListedSession, tables: dict[int, int], numbers: dict[tuple[int, bytes], int]
+) -> Iterator[Row]:
+    for lock in filter(None, (*listed.held, listed.awaited)):
+        row: Row = {"locktype": lock.kind, "relation": tables.get(lock.table), "granted": lock in listed.held}
+        if lock.kind != "relation":
+            number = numbers.setdefault((lock.table, lock.key), len(numbers) + 1)
+            if lock.kind == "tuple":
+                row["page"], row["tuple"] = divmod(number, 1 << 15)
+            else:
+                row["objid"] = number
         yield row | {"mode": f"{lock.mode.name.title().replace('_', '')}Lock"}
 
 
-def _advisory_locks(backend: Backend) -> Iterator[Row]:
-    locks = backend.locks
-    granted = {awaited[:2]: False} if (awaited := locks.awaited) else {}
-    granted |= {each[:2]: True for each in locks.lasting + locks.transactional}
-    for (key, is_shared), is_granted in granted.items():
+def _advisory_locks(record: SessionRecord) -> Iterator[Row]:
+    for key, is_shared, is_granted in record.advisory_locks:
         high, low = key if key[1:] else (key[0] >> 32, key[0])
         yield {
             "locktype": "advisory",
@@ -205,11 +179,16 @@ def _databases(session: SessionState) -> Iterator[Row]:
         yield {
             "datid": oid,
             "datname": name,
+            "numbackends": partial(_count_sessions, name),  # Other servers are asked only for this column.
             **{column: totals[name][counter] for column, counter in _COUNTERS.items()},
             "session_time": 1e3 * totals[name]["session_s"],
             "active_time": 1e3 * totals[name]["active_s"],
             "stats_reset": _timestamp(backends.started_s),
         }
+
+
+def _count_sessions(database: str, session: SessionState) -> int:
+    return sum(each.record.database == database for each in session.all_sessions.values())
 
 
 @rows_of("crescando_followers", "session")

@@ -22,6 +22,7 @@ from crescando.sql.tree import Node, Parsed
 from crescando_postgres.access.edits import Edit
 from crescando_postgres.access.owners import new_owner, owned_by
 from crescando_postgres.access.privileges import Rights, denied, of_database
+from crescando_postgres.activity.peers import Peers, Signal, terminated
 from crescando_postgres.advisory import key_in
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.gate import session_defaults
@@ -41,8 +42,9 @@ Terminate = Callable[[PgError], None]
 class Databases:
     """The sessions of one server by database. All state belongs to the event loop."""
 
-    def __init__(self, store: crescando.Session) -> None:
+    def __init__(self, store: crescando.Session, peers: Peers) -> None:
         self._store, self._locks, self._turn = store, store.advisory_locks(), asyncio.Lock()
+        self._peers = peers
         self._sessions: dict[Terminate, tuple[str, int]] = {}
         """The database of each session, and the id of its entry."""
         self._reserved: set[str] = set()
@@ -74,13 +76,13 @@ class Databases:
             await self._unlock(found[0], is_shared=True)
 
     def end_orphans(self) -> None:
-        """Terminate the sessions whose database another server is known to have dropped with FORCE."""
+        """Terminate the sessions of a database that was dropped with FORCE while this server was cut off."""
         for session, (name, entry_id) in list(self._sessions.items()):
             if (
                 entry_id >= 0
                 and getattr(self._store.schemas().get(DATABASE_ENTRY + name), "id", -1) != entry_id
             ):
-                session(_terminated())
+                session(terminated())
 
     async def _try_lock(self, name: str, *, is_shared: bool) -> bool:
         async with self._turn:
@@ -105,10 +107,14 @@ class Databases:
             while True:
                 is_locked = is_locked or await self._try_lock(name, is_shared=False)
                 sessions = [each for each, (database, _) in self._sessions.items() if database == name]
-                if len(sessions) <= n_own and (is_locked or is_forced):
-                    break
                 for session in sessions if is_forced else ():
-                    session(_terminated())
+                    session(terminated())
+                is_unused_elsewhere = is_locked
+                if is_forced and not is_locked:
+                    signal = Signal("terminate", database=name)
+                    is_unused_elsewhere = not await interrupts.run(self._peers.broadcast([signal]))
+                if len(sessions) <= n_own and is_unused_elsewhere:
+                    break
                 if monotonic() > end_s:
                     message = f'database "{name}" is being accessed by other users'
                     raise PgError("55006", message, hint="Close their connections first.")
@@ -177,7 +183,3 @@ def _assigned(changes: dict[str, str | None], old: dict[str, str]) -> dict[str, 
     if len(new) > CUSTOM_SETTINGS_MAX:
         raise PgError("54000", f"a database can have at most {CUSTOM_SETTINGS_MAX} settings")
     return new
-
-
-def _terminated() -> PgError:
-    return PgError("57P01", "terminating connection due to administrator command")

@@ -121,6 +121,7 @@ class Executor:
             lambda: self.settings.clock.path,
             self._exports.export,
             backends=self.backends,
+            peers=self._shared.peers,
             interrupts=self.interrupts,
             statements=self.statements,
             portals=self.portals,

@@ -23,6 +23,7 @@ from crescando.sql.recent import RecentCache
 from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
+from crescando_postgres.activity.peers import Peers
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.follow.progress.freshness import Freshness
@@ -59,7 +60,8 @@ class Shared:
     """The state that the sessions of one server share."""
 
     def __init__(self, store: crescando.Session) -> None:
-        self.databases, self.backends = Databases(store), Backends(store)
+        self.peers = Peers.of(store)
+        self.databases, self.backends = Databases(store, self.peers), Backends(store)
         self.lease, self.turns, self.freshness = Lease(store), Turns(), Freshness(store)
         self.translator, self.snapshots = PostgresTranslator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)

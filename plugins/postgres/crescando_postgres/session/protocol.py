@@ -115,7 +115,9 @@ class Session:
         self._transaction.reset()
         self._ready()
 
-    def register(self, terminate: Callable[[PgError], None]) -> None:
+    def register(
+        self, terminate: Callable[[PgError], None], cancel_with_key: Callable[[bytes], None]
+    ) -> None:
         """Let other sessions see this one. They and its timeouts end it with `terminate`."""
         output, user, database = self._output, self._settings.user, self._settings.path.database
         host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
@@ -133,7 +135,9 @@ class Session:
                 self._executor.locks,
                 output,
                 lambda: not self._is_handling,
+                asyncio.get_running_loop(),
                 self.cancel,
+                cancel_with_key,
                 terminate,
             )
         )
