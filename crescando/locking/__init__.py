@@ -7,5 +7,5 @@ Validation keeps the data right, and locks only decide who waits. They are there
 - `delegate` runs in each client, and grants the locks that the manager has delegated to it.
 
 `crescando.client.locks` connects a delegate to transactions and threads.
-Reading order: modes, queues, messages, delegate, manager.
+Reading order: modes, queues, messages, delegate, manager. The other modules are parts of the manager.
 """

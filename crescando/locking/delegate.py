@@ -254,9 +254,14 @@ class LockDelegate(LockQueues):
 
     def on_rejoined(self) -> None:
         """Record that the cluster knows the client under a new identity, and has released its locks."""
-        self._is_successor = True
-        self.is_in_doubt = bool(self.holders or self.table_holders)
+        self._end_session()
         self.doubt = self.position = int(NO_POSITION)
+
+    def _end_session(self) -> None:
+        """Drop the rights, which others may have by now, and doubt the locks."""
+        self.owns_all, self.rights, self.recalled = False, {}, {}
+        self.needs_report = self._is_successor = True
+        self.is_in_doubt = bool(self.holders or self.table_holders)
 
     def report(self, now_s: float) -> LockReport:
         """Begin a session. The open requests follow in the `outbox`."""
@@ -343,9 +348,8 @@ class LockDelegate(LockQueues):
                     self.doubt = max(self.doubt, item.doubt)
                     events.lost += filter(None, map(self.known.get, item.lost))
                 case Rejected():
-                    self.owns_all, self.rights, self.recalled = False, {}, {}
-                    self.needs_report = self._is_successor = True
-                    self.is_in_doubt = bool(self.holders or self.table_holders)
+                    self._end_session()
+                    events.lost += self.known.values() if item.aborts else ()
                 case _:
                     events.others.append(item)
         if not self._is_successor:

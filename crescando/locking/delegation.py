@@ -69,7 +69,7 @@ class Delegations:
         self.add(session, space, right)
         if len(session.rights) > RIGHTS_MAX:
             oldest = (each for each in session.rights if session not in self.spaces[each].recalled)
-            self._recall(session, next(oldest))
+            self._recall(session, next(oldest, space))
 
     def in_the_way(self, state: SpaceState) -> list[Session]:
         """Return the clients whose rights conflict with the locks and the requests in a space."""
@@ -116,21 +116,18 @@ class Delegations:
         """Return whether the clients of a space can receive the common right to it."""
         return now_s >= state.strong_s + QUIET_S and not state.is_strong
 
-    def admits(self, session: Session, report: LockReport) -> bool:
-        """Return whether the rights in a report are still free. The session has no recorded state."""
+    def admits(self, report: LockReport) -> bool:
+        """Return whether the rights in a report are still free. Its client has no recorded state.
+
+        The locks of unverified reports do not count, since their verification recalls these rights.
+        """
         if not (report.owns_all or report.rights):
             return True
         if self.sole is not None:
             return False
         if report.owns_all:
-            return not any(each.rights or each.users for each in self.spaces.values())
-        for space, right in report.rights:
-            state = self.state_of(space)
-            if right is Right.SOLE and (state.rights or state.users):
-                return False
-            if Right.SOLE in state.rights.values() or any(state.users.values()):
-                return False
-        return True
+            return all(_is_free(each, Right.SOLE) for each in self.spaces.values())
+        return all(_is_free(self.spaces[x], right) for x, right in report.rights if x in self.spaces)
 
     def forget_quiet_spaces(self, now_s: float) -> None:
         """Discard the states that no longer affect a decision."""
@@ -139,3 +136,10 @@ class Delegations:
             for space, state in self.spaces.items()
             if state.rights or state.users or state.deferred or now_s < state.used_s + QUIET_S
         }
+
+
+def _is_free(state: SpaceState, right: Right) -> bool:
+    are_strong = [is_strong for each, is_strong in state.users.items() if each.session.unverified is None]
+    if right is Right.SOLE:
+        return not (state.rights or are_strong)
+    return not (Right.SOLE in state.rights.values() or any(are_strong))

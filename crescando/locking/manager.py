@@ -9,20 +9,20 @@ Invariants:
 - The locks of a client end with its membership, so that the log refuses its later commits. A client that is
   in the way and does not respond is `overdue`, and the supervisors expel it.
 - A client that reports locks after they have ended keeps those that no other client holds.
+- It serves only members, since the next leader waits only for their reports.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from math import inf
 from operator import attrgetter
 from typing import cast
 
+from crescando.locking.admission import has_overflowed, is_valid
+from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegation import Delegations
 from crescando.locking.logged import LoggedState, Turns, holder_of
 from crescando.locking.messages import (
-    HOLDER_LOCKS_MAX,
-    KEY_BYTES,
     MARKER_KEY,
     Accepted,
     Acquire,
@@ -30,17 +30,13 @@ from crescando.locking.messages import (
     Ask,
     Asked,
     Attempt,
-    Blocker,
     ClientItem,
-    Deadlocked,
     End,
     Gone,
     Granted,
     Hold,
     Keep,
-    ListedWait,
     ListWaits,
-    Lock,
     LockReplies,
     LockReport,
     LockRequests,
@@ -60,8 +56,9 @@ from crescando.locking.messages import (
     Watch,
     is_weak,
 )
-from crescando.locking.modes import LockMode, LockStrength
-from crescando.locking.queues import Courtesy, LockQueues, LoggedWait, NameWait, TableWait, Wait
+from crescando.locking.queues import Courtesy, LoggedWait, Name, NameWait, TableWait
+from crescando.locking.records import LockRecords, other_clients, remote_holder, wait_for
+from crescando.locking.recovery import Recovery
 from crescando.locking.sessions import Outbox, RemoteHolder, Request, Session, SpaceState
 from crescando.types import NO_POSITION, ProcessId
 
@@ -77,25 +74,20 @@ OVERDUE_S = 3.0
 GIVE_UP_S = 8.0
 """When its locks end although they have not done so. Only validation then stops its commits."""
 
-LOCKS_MAX, SMALL_HOLDER_LOCKS = 500_000, 1_000
-"""Beyond the first number of names in all, a holder with more than the second locks gates instead."""
-
 
 class LockManager:
     """The core of the manager. `flush` ends each turn, as for a `process.ProcessCore`."""
 
     def __init__(self, now_s: float) -> None:
-        self.queues = LockQueues()
+        self.queues = LockRecords()
         self.sessions: dict[ProcessId, Session] = {}
         self._outbox: Outbox = {}
         self.delegations = Delegations(self._outbox)
         self._turns = Turns()
         self._state: LoggedState | None = None
-        self._position = self._old_position = int(NO_POSITION)
-        self._old_clients: set[ProcessId] = set()
-        """The clients of the previous release, whose locks the manager does not see."""
-        self._accounted: set[ProcessId] | None = set()
-        """Until the first grant, the clients whose locks are known."""
+        self._position = int(NO_POSITION)
+        self._recovery = Recovery()
+        self._deadlocks = Deadlocks(self.queues, self._outbox)
         self._unsettled: dict[Space, None] = {}
         self._started_s = self._tick_at_s = self._pulse_at_s = now_s
         self._has_logged_change = False
@@ -105,12 +97,13 @@ class LockManager:
     @property
     def is_recovering(self) -> bool:
         """Whether some clients may hold locks that they have not reported."""
-        return self._accounted is not None
+        return self._recovery.is_active
 
     def overdue(self, now_s: float) -> list[ProcessId]:
         """Return the clients that the supervisors should expel."""
         found = [each.client for each in self.sessions.values() if now_s >= each.probed_s + OVERDUE_S]
-        if self._unsettled and now_s >= self._started_s + OVERDUE_S:
+        is_needed = self._unsettled or any(each.is_successor for each in self.sessions.values())
+        if is_needed and now_s >= self._started_s + OVERDUE_S:
             found += self._unaccounted()
         return found
 
@@ -118,10 +111,8 @@ class LockManager:
 
     def on_resume(self, client: ProcessId, *, is_old: bool) -> None:
         """Record that a client follows this leader. If it takes locks, its report has come first."""
-        if is_old:
-            self._old_clients.add(client)
-        if self._accounted is not None:
-            self._accounted.add(client)
+        self._recovery.on_resume(client, is_old=is_old)
+        if self.is_recovering:
             self.wake_at_s = -inf
 
     def on_progress(self, client: ProcessId) -> None:
@@ -132,7 +123,7 @@ class LockManager:
     def on_disconnected(self, client: ProcessId) -> None:
         """End the session of a client that has not become a member. Any other may return."""
         if self._state is not None and client not in self._state.clients:
-            self._old_clients.discard(client)
+            self._recovery.forget(client)
             self._end_session(client)
 
     def on_report(self, client: ProcessId, report: LockReport, now_s: float) -> None:
@@ -140,9 +131,12 @@ class LockManager:
         is_known = client in self.sessions or self.is_recovering
         is_continuous = report.epoch == 1 or (is_known and not report.is_successor)
         self._end_session(client)
-        session = Session(client, report.epoch, NO_POSITION if is_continuous else self._position, [])
-        if not self.delegations.admits(session, report):
-            self._send(session, Rejected())
+        session = Session(client, report.epoch, is_continuous, report.is_successor, [])
+        if not is_valid(report):
+            self._reject(session, aborts=True)
+            return
+        if not self.delegations.admits(report):
+            self._reject(session, aborts=False)
             return
         self.sessions[client] = session
         if report.owns_all:
@@ -152,13 +146,19 @@ class LockManager:
         for hold in report.holds:
             self._on_hold(session, hold, now_s)
         session.unverified = list({space: None for x in session.holders.values() for space in x.spaces})
+        if has_overflowed(session, report):
+            self._reject(session, aborts=True)
 
     def on_requests(self, client: ProcessId, requests: LockRequests, now_s: float) -> None:
         """Handle a client's items."""
         if (session := self.sessions.get(client)) is not None:
             session.probed_s, self.wake_at_s = inf, -inf
             for item in requests.items:
-                self._on_item(session, item, now_s)
+                if is_applicable := is_valid(item):
+                    self._on_item(session, item, now_s)
+                if not is_applicable or has_overflowed(session, item):
+                    self._reject(session, aborts=True)
+                    return
 
     def _on_item(self, session: Session, item: ClientItem, now_s: float) -> None:
         match item:
@@ -185,7 +185,8 @@ class LockManager:
                 if (asker := self.sessions.get(item.client)) is not None:
                     self._send(asker, Answer(item.number, session.client, item.body))
             case ListWaits():
-                self._send(session, WaitList(item.number, tuple(map(self._listed, self.queues.all_waits()))))
+                waits = tuple(map(self.queues.listed, self.queues.all_waits()))
+                self._send(session, WaitList(item.number, waits))
         self._report_grants()
 
     def _send(self, session: Session, item: ManagerItem) -> None:
@@ -210,7 +211,7 @@ class LockManager:
             return None
         state = self.delegations.state_of(space)
         state.note_use(session, now_s, is_weak=request.is_weak)
-        state.deferred.append(request)
+        state.defer(request)
         request.holder.spaces[space] = None
         session.asked_s = now_s
         return space
@@ -218,36 +219,36 @@ class LockManager:
     def _settle(self, space: Space, now_s: float) -> None:
         """Delegate a space or serve its deferred requests, or else keep it `_unsettled` until that works."""
         delegations, state = self.delegations, self.delegations.state_of(space)
-        if self.is_recovering or not delegations.clear_the_way(space) or self._has_unverified(state):
+        if self.is_recovering or not delegations.clear_the_way(space):
             self._unsettled[space] = None
             return
-        self._unsettled.pop(space, None)
-        if not state.deferred:
-            return
-        session = state.deferred[0].holder.session
-        if delegations.is_only_client(session, self.sessions.values(), now_s):
-            self._delegate(session, None, Right.SOLE)
-        elif delegations.is_alone(session, state, now_s):
-            self._delegate(session, space, Right.SOLE)
+        if sessions := dict.fromkeys(x.holder.session for x in state.deferred if _is_verified(x)):
+            self._decide(space, state, list(sessions), now_s)
+        if state.deferred:
+            self._unsettled[space] = None
+        else:
+            self._unsettled.pop(space, None)
+
+    def _decide(self, space: Space, state: SpaceState, sessions: list[Session], now_s: float) -> None:
+        delegations, first = self.delegations, sessions[0]
+        if delegations.is_only_client(first, self.sessions.values(), now_s):
+            self._delegate(first, None, Right.SOLE)
+        elif delegations.is_alone(first, state, now_s):
+            self._delegate(first, space, Right.SOLE)
         elif delegations.is_common(state, now_s):
-            for each in dict.fromkeys(request.holder.session for request in state.deferred):
+            for each in sessions:
                 self._delegate(each, space, Right.COMMON)
         else:
-            requests, state.deferred = sorted(state.deferred, key=attrgetter("since_s")), []
-            for request in requests:
+            for request in sorted(state.take_deferred(_is_verified), key=attrgetter("since_s")):
                 self._serve(request, state)
-
-    @staticmethod
-    def _has_unverified(state: SpaceState) -> bool:
-        return any(each.holder.session.unverified is not None for each in state.deferred)
 
     def _delegate(self, session: Session, space: Space | None, right: Right) -> None:
         """Confer a right, and discard the client's locks and requests that it covers."""
         self.delegations.confer(session, space, right)
         names = []
         for holder in session.holders.values():
-            for each in [x for x in holder.spaces if space in (None, x)]:
-                names += self._leave(holder, each)
+            if space is None or space in holder.spaces:
+                names += self._leave(holder, list(holder.spaces) if space is None else [space])
         self.queues.grant(names)
 
     def _serve(self, request: Request, state: SpaceState) -> None:
@@ -256,15 +257,15 @@ class LockManager:
         if isinstance(item, Attempt):
             self._serve_attempt(holder, item, state)
             return
-        wait = _wait_for(holder, item.lock, request.since_s, item.number)
+        wait = wait_for(holder, item.lock, request.since_s, item.number)
         if self.queues.can_grant(wait):
-            self._take(holder, item.lock)
+            self.queues.add(holder, item.lock)
             self._send(holder.session, self._granted(holder, item.number, item.lock.table))
             return
         if item.is_courteous and isinstance(wait, TableWait):
             wait.courtesy = Courtesy(set(self.queues.holders_for(wait)))
         self.queues.enqueue(wait)
-        self._break_deadlocks(wait)
+        self._deadlocks.examine(wait)
         self.queues.grant()  # The new wait can let a request pass its queue.
 
     def _serve_attempt(self, holder: RemoteHolder, item: Attempt, state: SpaceState) -> None:
@@ -272,12 +273,12 @@ class LockManager:
         for index, lock in enumerate(item.locks):
             if len(taken) == item.n_wanted or (is_busy and not item.skips):
                 break
-            if self._has(holder, lock) or self.queues.can_grant(_wait_for(holder, lock, inf, 0)):
-                self._take(holder, lock)
+            if self.queues.is_free(holder, lock):
+                self.queues.add(holder, lock)
                 taken.append(index)
             else:
                 is_busy = True
-        others = _other_clients(holder, state.users) if is_busy or not item.locks else ()
+        others = other_clients(holder, state.users) if is_busy or not item.locks else ()
         self._send(holder.session, self._granted(holder, item.number, item.space.table, tuple(taken), others))
 
     def _granted(
@@ -290,45 +291,20 @@ class LockManager:
         *,
         has_waited: bool = False,
     ) -> Granted:
-        examiners = _other_clients(holder, self.queues.holders.get((table, MARKER_KEY), ()))
+        examiners = other_clients(holder, self.queues.holders.get((table, MARKER_KEY), ()))
         return Granted(number, indexes, has_waited, self.queues.counts.get(table, 0), others, examiners)
 
     def _report_grants(self) -> None:
         granted, self.queues.granted = self.queues.granted, {}
         for wait in granted:
-            holder = cast("RemoteHolder", wait.holder)
+            holder = remote_holder(wait)
             if isinstance(wait, NameWait):
                 reply = self._granted(holder, wait.number, wait.name[0], has_waited=True)
             else:
                 reply = Granted(wait.number, has_waited=True)
             self._send(holder.session, reply)
 
-    def _break_deadlocks(self, wait: Wait) -> None:
-        while wait.holder.wait is wait and (victim := self.queues.victim(wait)) is not None:
-            is_lasting = any(each.is_lasting for each in self.queues.own_blockers(victim))
-            self.queues.dequeue(victim)
-            self._send(cast("RemoteHolder", victim.holder).session, Deadlocked(victim.number, is_lasting))
-
     # Locks.
-
-    @staticmethod
-    def _has(holder: RemoteHolder, lock: Lock) -> bool:
-        if lock.key is None:
-            return (lock.table, lock.mode) in holder.tables
-        return holder.held.get((lock.table, lock.key), -1) >= lock.mode
-
-    def _take(self, holder: RemoteHolder, lock: Lock) -> None:
-        """Record a lock. Past the limits, the table's gate stands for a row, which bounds the memory."""
-        if self._has(holder, lock):
-            return
-        if lock.key is None:
-            self.queues.take_table(holder, lock.table, LockMode(lock.mode))
-            return
-        name, strength, n_held = _name_of(lock), LockStrength(lock.mode), len(holder.held)
-        is_full = n_held >= SMALL_HOLDER_LOCKS and len(self.queues.holders) >= LOCKS_MAX
-        if (is_full or n_held >= HOLDER_LOCKS_MAX) and name not in holder.held and lock.key != MARKER_KEY:
-            name, strength = (lock.table, b""), LockStrength.UPDATE
-        self.queues.take(holder, name, strength)
 
     def _on_hold(self, session: Session, hold: Hold, now_s: float) -> None:
         holder, self.wake_at_s = session.holder_of(hold.owner), -inf
@@ -339,53 +315,37 @@ class LockManager:
                 state.note_use(session, now_s, is_weak=is_weak_lock)
                 state.users[holder] = state.users.get(holder, False) or not is_weak_lock
                 holder.spaces[space] = self._unsettled[space] = None
-                self._take(holder, lock)
+                self.queues.add(holder, lock)
 
     def _on_release(self, session: Session, item: Release) -> None:
         if (holder := session.holders.get(item.holder)) is None:
             return
         if item.request:
-            if holder.wait is not None and holder.wait.number == item.request:
-                self.queues.dequeue(holder.wait)
-            for state in map(self.delegations.state_of, holder.spaces):
-                state.deferred = [
-                    x for x in state.deferred if (x.holder, x.item.number) != (holder, item.request)
-                ]
-        names = [_name_of(each) for each in item.released if each.key is not None]
-        self.queues.release(holder, names)
-        self.queues.release_tables(
-            holder, [(x.table, LockMode(x.mode)) for x in item.released if x.key is None]
-        )
-        for each in item.weakened:
-            self.queues.weaken(holder, _name_of(each), LockStrength(each.mode))
-        self.queues.grant([*names, *map(_name_of, item.weakened)])
+            for wait in [each for each in holder.waits if each.number == item.request]:
+                self.queues.dequeue(wait)
+            for state in map(self.delegations.state_of, holder.spaces if holder.n_deferred else ()):
+                state.take_deferred(lambda x: x.holder is holder and x.item.number == item.request)
+        self.queues.reduce(holder, item)
 
-    def _leave(self, holder: RemoteHolder, space: Space) -> list[tuple[int, bytes]]:
-        """Discard a holder's locks and requests in a space; return the names that it has released."""
-        state, wait, names = self.delegations.state_of(space), holder.wait, []
-        del holder.spaces[space]
-        state.users.pop(holder, None)
-        if state.deferred:
-            state.deferred = [each for each in state.deferred if each.holder is not holder]
-        if space.is_relation:
-            self.queues.release_tables(holder, [each for each in holder.tables if each[0] == space.table])
-            is_awaited = isinstance(wait, TableWait) and wait.table == space.table
-        else:
-            self.queues.release(holder, names := [each for each in holder.held if each[0] == space.table])
-            is_awaited = isinstance(wait, NameWait) and wait.name[0] == space.table
-        if wait is not None and is_awaited:
-            self.queues.dequeue(wait)
-        return names
+    def _leave(self, holder: RemoteHolder, spaces: list[Space]) -> list[Name]:
+        """Discard a holder's locks and requests in some spaces; return the names that it has released."""
+        for space in spaces:
+            del holder.spaces[space]
+            state = self.delegations.state_of(space)
+            state.users.pop(holder, None)
+            if holder.n_deferred:
+                state.take_deferred(lambda x: x.holder is holder)
+        return self.queues.discard(holder, set(spaces))
 
-    def _remove(self, holder: RemoteHolder) -> list[tuple[int, bytes]]:
+    def _remove(self, holder: RemoteHolder) -> list[Name]:
         """Discard a holder; return the names that it has released."""
-        if holder.wait is not None:
-            self.queues.dequeue(holder.wait)
+        for wait in list(holder.waits):
+            self.queues.dequeue(wait)
         for each in self.queues.logged_waits:
             if each.owner is holder:
                 each.owner = None
         holder.session.remove(holder)
-        return [name for space in list(holder.spaces) for name in self._leave(holder, space)]
+        return self._leave(holder, list(holder.spaces))
 
     # Rights and sessions.
 
@@ -418,6 +378,9 @@ class LockManager:
         if session is self.delegations.sole:
             self.delegations.set_sole(None)
         self.delegations.remove_all(session)
+        for state in self.delegations.spaces.values():  # In one pass, instead of one for each holder.
+            if state.deferred:
+                state.take_deferred(lambda x: x.holder.session is session)
         for holder in list(session.holders.values()):
             self._remove(holder)
         self._outbox.pop(session, None)
@@ -425,43 +388,48 @@ class LockManager:
         for each in self.sessions.values():
             self._send(each, Gone(client))
 
+    def _reject(self, session: Session, *, aborts: bool) -> None:
+        """End a session although its client can still commit."""
+        self._end_session(session.client)
+        self._recovery.on_rejected(session.client)
+        if not session.is_successor:
+            self._recovery.lose_sight_of(session.client)
+        self._send(session, Rejected(aborts))
+
     def _verify(self, session: Session, spaces: list[Space]) -> None:
         """Accept a report once all other locks in its spaces are known."""
         cleared = [self.delegations.clear_the_way(each) for each in spaces]
         if not all(cleared):
             return
         lost = [each for each in session.holders.values() if self._has_lost(each)]
-        session.unverified = None
-        self._send(session, Accepted(tuple(each.number for each in lost), session.doubt))
+        if lost and not session.is_successor:
+            self._recovery.lose_sight_of(session.client)
+        session.unverified, session.is_successor = None, False
+        doubt = NO_POSITION if session.is_continuous else self._position
+        self._send(session, Accepted(tuple(each.number for each in lost), doubt))
+        session.is_continuous = True
         self.queues.grant([name for each in lost for name in self._remove(each)])
 
     def _has_lost(self, holder: RemoteHolder) -> bool:
-        """Return whether an accepted client holds a lock that conflicts with one of a reported holder."""
-        others = [
-            other
-            for name, strength in holder.held.items()
-            for other, held in self.queues.holders[name].items()
-            if strength + held >= LockStrength.UPDATE and not (holder.is_weak and other.is_weak)
-        ]
-        for table, mode in holder.tables:
-            others += self.queues.holders_for(TableWait(holder, table, mode, since_s=inf))
-        return any(cast("RemoteHolder", each).session.unverified is None for each in others)
+        """Return whether a client with a better claim has a lock that conflicts with a reported one."""
+        return any(
+            rival.session.unverified is None
+            or (rival.session.is_continuous and not holder.session.is_continuous)
+            for rival in self.queues.rivals(holder)
+        )
 
     def _unaccounted(self) -> list[ProcessId]:
-        if self._accounted is None or self._state is None:
-            return []
-        return sorted(self._state.clients - self._accounted - self.sessions.keys())
+        return [] if self._state is None else self._recovery.unaccounted(self._state.clients, self.sessions)
 
     # Waits that last.
 
     def _tick(self, state: LoggedState, now_s: float) -> None:
         """Probe the clients that are in the way, and find the deadlocks that their reports have completed."""
         for silent in [x for x in self.sessions.values() if now_s >= x.probed_s + GIVE_UP_S]:
-            self._end_session(silent.client)
-            self._send(silent, Rejected())
+            self._reject(silent, aborts=False)
         self._tick_at_s, self._has_logged_change = now_s + TICK_S, True
         for wait in self.queues.all_waits():
-            self._break_deadlocks(wait)
+            self._deadlocks.examine(wait)
         self.queues.tick(now_s)
         holders: dict[Session, dict[int, None]] = {}
         tables: dict[Session, dict[TableState | TableTurn, None]] = {}
@@ -476,15 +444,17 @@ class LockManager:
                     tables.setdefault(session, {})[wait.lock] = None
         for session in holders | tables:
             session.probed_s = min(session.probed_s, now_s)
-            self._send(session, Wanted(tuple(holders.get(session, ())), tuple(tables.get(session, ()))))
+            wanted = Wanted(tuple(holders.get(session, ())), tuple(tables.get(session, ())))
+            session.probe(self._outbox, wanted)
 
     def _on_present(self, session: Session, item: Present) -> None:
+        session.n_replies += 1
         owners = {lock: session.holder_of(owner) for lock, owner in item.owners}
         for wait in list(self.queues.logged_waits) if owners and self._state is not None else ():
             assert self._state is not None
             if wait.lock in owners and holder_of(wait, self._state) == session.client:
                 wait.owner = owners[wait.lock]
-                self._break_deadlocks(wait)
+                self._deadlocks.examine(wait)
 
     # Questions.
 
@@ -494,15 +464,6 @@ class LockManager:
         for each in clients:
             self._send(self.sessions[each], Question(item.number, session.client, item.topic, item.body))
 
-    def _listed(self, wait: Wait) -> ListedWait:
-        name = wait.name if isinstance(wait, NameWait) else ()
-        blockers = [
-            Blocker(each.session.client, each.party.number, each.held.get(name))
-            for each in cast("list[RemoteHolder]", self.queues.awaited_by(wait))
-        ]
-        client = cast("RemoteHolder", wait.holder).session.client
-        return ListedWait(client, wait.holder.party.number, name[1] if name else None, tuple(blockers))
-
     # Output.
 
     def flush(
@@ -510,19 +471,20 @@ class LockManager:
     ) -> list[tuple[ProcessId, LockReplies]]:
         """End the turn. Unless it `is_current`, the Config may lack the decisions of an earlier leader."""
         self._position = position
-        if self._old_clients:
-            self._old_position = position
+        self._recovery.advance(position)
         if state is not self._state:
             self._adopt(state)
-        is_overdue = now_s >= self._started_s + GIVE_UP_S
-        if self.is_recovering and is_current and (is_overdue or not self._unaccounted()):
-            self._accounted = None
-        for session in list(self.sessions.values()):
-            if session.unverified is not None:
+        if self.is_recovering and is_current:
+            unaccounted = self._unaccounted()
+            if not unaccounted or now_s >= self._started_s + GIVE_UP_S:
+                self._recovery.finish(unaccounted)
+        for session in self.sessions.values():
+            if session.unverified is not None and not self.is_recovering and session.client in state.clients:
                 self._verify(session, session.unverified)
         for space in list(self._unsettled):
             self._settle(space, now_s)
-        is_waiting = self._has_waits()
+        self._deadlocks.resolve()
+        is_waiting = bool(self._unsettled) or self.queues.has_waits
         if not is_waiting:
             self._tick_at_s = now_s + TICK_S
         elif now_s >= self._tick_at_s:
@@ -538,20 +500,16 @@ class LockManager:
         if is_waiting or self.is_recovering:
             self.wake_at_s = min(self.wake_at_s, self._tick_at_s)
         replies = [
-            (session.client, LockReplies(session.epoch, self._old_position, position, tuple(items)))
+            (session.client, LockReplies(session.epoch, self._recovery.doubt, position, tuple(items)))
             for session, items in self._outbox.items()
         ]
         self._outbox.clear()
         return replies
 
-    def _has_waits(self) -> bool:
-        queues = self.queues
-        return bool(self._unsettled or queues.name_waits or queues.table_waits or queues.logged_waits)
-
     def _adopt(self, state: LoggedState) -> None:
         before, self._state, self._has_logged_change = self._state, state, True
         for client in sorted(before.clients - state.clients) if before is not None else ():
-            self._old_clients.discard(client)
+            self._recovery.forget(client)
             self._end_session(client)
         for wait in self.queues.logged_waits:
             owner = cast("RemoteHolder | None", wait.owner)
@@ -567,16 +525,5 @@ class LockManager:
             self._outbox.setdefault(each, [])
 
 
-def _name_of(lock: Lock) -> tuple[int, bytes]:
-    return lock.table, (lock.key or b"")[:KEY_BYTES]
-
-
-def _wait_for(holder: RemoteHolder, lock: Lock, since_s: float, number: int) -> NameWait | TableWait:
-    if lock.key is None:
-        return TableWait(holder, lock.table, LockMode(lock.mode), since_s=since_s, number=number)
-    return NameWait(holder, _name_of(lock), LockStrength(lock.mode), since_s=since_s, number=number)
-
-
-def _other_clients(holder: RemoteHolder, others: Iterable[object]) -> tuple[ProcessId, ...]:
-    sessions = (cast("RemoteHolder", each).session for each in others)
-    return tuple({each.client: None for each in sessions if each is not holder.session})
+def _is_verified(request: Request) -> bool:
+    return request.holder.session.unverified is None

@@ -194,7 +194,7 @@ class Keep(_Item, frozen=True, tag="keep"):
 
 
 class Present(_Item, frozen=True, tag="present"):
-    """The reply to `Wanted`, with the holders of those of its `tables` that belong to a transaction."""
+    """The one reply to each `Wanted`, with the holders of those of its `tables` that a transaction has."""
 
     owners: tuple[tuple[TableState | TableTurn, Owner], ...]
 
@@ -310,7 +310,13 @@ class Accepted(_Item, frozen=True, tag="accepted"):
 
 
 class Rejected(_Item, frozen=True, tag="rejected"):
-    """Refuses a report whose rights have passed to others. The client reports again without any."""
+    """Ends a session, or refuses a report whose rights have passed to others.
+
+    The client reports again without any rights. It first `aborts` the holders that the manager knew, if they
+    were too large or its message was invalid.
+    """
+
+    aborts: bool = False
 
 
 class Asked(_Item, frozen=True, tag="asked"):

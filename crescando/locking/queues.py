@@ -230,12 +230,21 @@ class LockQueues:
         """Return the holders of its own party for which a request waits, directly or through others."""
         return [each for each in _reached(wait, self.holders_for) if each.party is wait.holder.party]
 
-    def victim(self, wait: Wait) -> Wait | None:
-        """Return the wait that must fail if a queued one is in a deadlock."""
-        if not self.own_blockers(wait):
-            return None
-        waits = filter(None, (each.party.wait for each in _reached(wait, self.holders_for)))
-        return max((wait, *(each for each in waits if self.own_blockers(each))), key=_SINCE)
+    def cycle_through(self, wait: Wait) -> list[Wait]:
+        """Return the waits of a shortest deadlock, each of which waits for the next, or an empty list."""
+        party, reached = wait.holder.party, [wait]
+        previous: dict[Wait, Wait] = {}
+        for current in reached:
+            for holder in self.holders_for(current):
+                if holder.party is party:
+                    cycle = [current]
+                    while cycle[-1] is not wait:
+                        cycle.append(previous[cycle[-1]])
+                    return cycle[::-1]
+                if (onward := holder.party.wait) is not None and onward not in previous:
+                    previous[onward] = current
+                    reached.append(onward)
+        return []
 
     # Locks.
 
@@ -342,11 +351,13 @@ class LockQueues:
 
     def _grant_row(self, name: Name) -> None:
         blocked = None  # The strength of the first waiter that remains.
+        gate = self.gates.get(name[0])
         for wait in self.name_waits[name][:]:
             holder = wait.holder
-            if holder.is_lasting or (wait.strength is blocked and name not in holder.held):
+            # What blocks that waiter also blocks this one, unless it is a lock of this one.
+            if wait.strength is blocked and name not in holder.held and gate not in holder.held:
                 continue
-            if not self.is_grantable(wait):
+            if holder.is_lasting or not self.is_grantable(wait):
                 continue
             blockers = self.blockers(holder, name, wait.strength)
             if not blockers or (blocked is None and holder.borrow(wait, blockers)):

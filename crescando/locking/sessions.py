@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from math import inf
 from typing import NamedTuple
 
-from crescando.locking.messages import Acquire, Attempt, ManagerItem, Owner, Right, Space, is_weak
+from crescando.locking.messages import Acquire, Attempt, ManagerItem, Owner, Right, Space, Wanted, is_weak
 from crescando.locking.modes import LockMode
-from crescando.locking.queues import Holder, Party
+from crescando.locking.queues import Holder, Party, Wait
 from crescando.types import ProcessId
 
 
@@ -20,6 +22,9 @@ class RemoteHolder(Holder):
         self.session, self.number = session, owner.holder
         self.is_lasting, self.is_weak = owner.is_lasting, owner.is_weak
         self.spaces: dict[Space, None] = {}
+        self.waits: dict[Wait, None] = {}
+        self.n_deferred = 0
+        """The sum of the `Request.size` of its deferred requests."""
 
 
 @dataclass(slots=True, eq=False)
@@ -32,15 +37,22 @@ class Session:
         Since when it has owed the manager a reply.
     unverified : list of Space or None
         Until its report is accepted, the spaces in which that has listed locks.
-    doubt : int
-        See `messages.Accepted`.
+    is_continuous : bool
+        Whether its locks have been valid without a gap, so that they prevail over those of a successor.
+    is_successor : bool
+        See `messages.LockReport`. Such a client sends no commit until its report is accepted.
+    n_probes, n_replies : int
+        The number of `Wanted` items that it has been sent, and of its replies.
+    n_uncounted : int
+        See `admission.has_overflowed`.
     pinned_s : float
         When it has last surrendered a space voluntarily.
     """
 
     client: ProcessId
     epoch: int
-    doubt: int
+    is_continuous: bool
+    is_successor: bool
     unverified: list[Space] | None
     holders: dict[int, RemoteHolder] = field(default_factory=dict)
     parties: dict[int, tuple[Party, set[int]]] = field(default_factory=dict)
@@ -48,6 +60,14 @@ class Session:
     probed_s: float = inf
     asked_s: float = -inf
     pinned_s: float = -inf
+    n_probes: int = 0
+    n_replies: int = 0
+    n_uncounted: int = 0
+
+    def probe(self, outbox: Outbox, item: Wanted) -> None:
+        """Send an item that the client must answer."""
+        self.n_probes += 1
+        outbox.setdefault(self, []).append(item)
 
     def holder_of(self, owner: Owner) -> RemoteHolder:
         """Return the record of a holder, which is created at its first mention."""
@@ -72,6 +92,11 @@ class Request(NamedTuple):
     since_s: float
     holder: RemoteHolder
     item: Acquire | Attempt
+
+    @property
+    def size(self) -> int:
+        """The number of records that it occupies."""
+        return 1 if isinstance(self.item, Acquire) else 1 + len(self.item.locks)
 
     @property
     def is_weak(self) -> bool:
@@ -113,6 +138,20 @@ class SpaceState:
         self.used_s = now_s
         if not is_weak:
             self.strong_s = now_s
+
+    def defer(self, request: Request) -> None:
+        """Add a request."""
+        self.deferred.append(request)
+        request.holder.n_deferred += request.size
+
+    def take_deferred(self, matches: Callable[[Request], bool]) -> list[Request]:
+        """Remove some requests, and return them."""
+        taken = list(filter(matches, self.deferred))
+        if taken:
+            self.deferred = list(filterfalse(matches, self.deferred))
+        for each in taken:
+            each.holder.n_deferred -= each.size
+        return taken
 
     @property
     def is_strong(self) -> bool:
