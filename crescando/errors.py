@@ -358,6 +358,8 @@ LOCKED = "a table is locked by a schema change or a bulk load"
 """Prefix of the refusal of a write or DDL that has to wait for a lock; part of the wire protocol."""
 
 SEALED = "a bulk load into table"
+"""Prefix of the conflict of an insert with a load that is being committed; part of the wire protocol."""
+
 NAME_LOCKED = "another session has locked this name"
 """The refusal of a named lock; part of the wire protocol."""
 

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, TypeVar
 
 from crescando._clock import time
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
-from crescando.client.locks.table import LastingDeadlockError
+from crescando.client.locks.table import LastingDeadlockError, LockTable
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,
@@ -26,6 +27,7 @@ from crescando.errors import (
     SnapshotExpiredError,
     TableChangedError,
 )
+from crescando.schema import TableSchema
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 if TYPE_CHECKING:
@@ -125,10 +127,24 @@ class RetryPolicy:
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
             pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
+            obstacle = locked_table(self._home.backend.catalog(), str(failure))
+            if obstacle is not None and obstacle.stops_transactions:
+                yield from self._await_change(obstacle)
+                return False
             self._home.backend.call_later(pause_s, partial(woken.set_result, None))
             yield woken
             return False
         return True
+
+    def _await_change(self, table: TableSchema) -> Steps[None]:
+        """Wait for a lock that would abort every attempt, and so have a turn before the next one."""
+        locks = LockTable.of(self._home)
+        watched = locks.watch(table, self.left_s())
+        try:
+            yield watched.context.done
+        finally:
+            locks.withdraw(watched)
+        yield self._home.unordered.backend.refresh_catalog()
 
 
 def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:

@@ -47,7 +47,7 @@ from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
-from crescando.client.locks.locker import LockSettings as LockSettings
+from crescando.client.locks.requester import LockSettings as LockSettings
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (

@@ -24,7 +24,8 @@ from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, block, checked_timeout, wait
-from crescando.client.locks.locker import Locker, LockSettings
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
 from crescando.errors import (
     LOCKED,

@@ -23,6 +23,7 @@ from crescando.types import ProcessId
 
 if TYPE_CHECKING:
     from crescando.client.locks.locker import Locker
+    from crescando.client.locks.requester import Requester
     from crescando.client.locks.table import LockTable
 
 Key = tuple[Any, ...]
@@ -90,7 +91,7 @@ def _restored_key(values: Key) -> Key:
 
 
 def _ask(
-    locker: Locker, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
+    locker: Requester, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
 ) -> Steps[dict[ProcessId, LockAnswer]]:
     if not clients:
         return {}
@@ -101,7 +102,7 @@ def _ask(
 # The locked rows of a table.
 
 
-def local_locks(table: LockTable, table_id: int, without: Locker | None) -> Locks:
+def local_locks(table: LockTable, table_id: int, without: Requester | None) -> Locks:
     """Return the row locks that this client's transactions hold in a table."""
     with table.mutex:
         locks: Locks = {
@@ -112,7 +113,7 @@ def local_locks(table: LockTable, table_id: int, without: Locker | None) -> Lock
     return {name: holders for name, holders in locks.items() if holders}
 
 
-def locks_of_others(locker: Locker, table: int) -> Steps[Locks]:
+def locks_of_others(locker: Requester, table: int) -> Steps[Locks]:
     """Return the row locks that all other transactions hold in a table."""
     clients = yield from locker.sharers(table)
     answers = yield from _ask(locker, _LOCKS, LockQuestion(table, locker.number), clients)
@@ -132,7 +133,7 @@ def _on_locks(table: LockTable, question: Question, answer: Answering) -> None:
 # Whether locked rows have been written.
 
 
-def only_locked(locker: Locker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
+def only_locked(locker: Requester, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
     """Return those of some primary keys that other transactions have locked, but that none has written."""
     if not rows:
         return []
@@ -142,7 +143,9 @@ def only_locked(locker: Locker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[
     return [key for (_, key), *own in zip(rows, *states, strict=True) if False in own and True not in own]
 
 
-def _states(table: LockTable, rows: Iterable[tuple[Name, Key]], without: Locker | None) -> list[bool | None]:
+def _states(
+    table: LockTable, rows: Iterable[tuple[Name, Key]], without: Requester | None
+) -> list[bool | None]:
     """Return for each row whether a holder has written it, or None if it has no holder."""
     states = []
     with table.mutex:
@@ -164,7 +167,7 @@ def _on_written(table: LockTable, question: Question, answer: Answering) -> None
 
 
 def examine_everywhere(
-    locker: Locker, names: Sequence[Name], clients: Sequence[ProcessId]
+    locker: Requester, names: Sequence[Name], clients: Sequence[ProcessId]
 ) -> Steps[Coverage]:
     """Have the implicit locks on some names made explicit, here and in some other clients."""
     coverage: Coverage = {}

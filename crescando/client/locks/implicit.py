@@ -20,6 +20,7 @@ from crescando.locking.queues import Name
 
 if TYPE_CHECKING:
     from crescando.client.locks.locker import Locker
+    from crescando.client.locks.requester import Requester
 
 
 class ImplicitLocks(Protocol):
@@ -41,7 +42,7 @@ class ImplicitLocks(Protocol):
 class LateExamination:
     """The examination of names that a transaction requests from the manager."""
 
-    def __init__(self, locker: Locker, names: Sequence[Name], strength: LockStrength) -> None:
+    def __init__(self, locker: Requester, names: Sequence[Name], strength: LockStrength) -> None:
         self._locker, self._names, self._strength = locker, names, strength
         self._before = {name: locker.held.get(name) for name in names}
         self._passed: set[Name] = set()

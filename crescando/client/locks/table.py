@@ -43,7 +43,8 @@ from crescando.types import ProcessId
 
 if TYPE_CHECKING:
     from crescando.client.locks.implicit import ImplicitLocks
-    from crescando.client.locks.locker import LockedRow, Locker
+    from crescando.client.locks.locker import Locker
+    from crescando.client.locks.requester import LockedRow
 
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
@@ -149,7 +150,7 @@ class LockTable:
         self.writers: dict[Locker, None] = {}
         self.unlocked_writes: dict[int, int] = {}
         self.implicit: dict[int, ImplicitLocks] = {}
-        self.logging: dict[Locker, Container[int]] = {}
+        self.logging: dict[Holder, Container[int]] = {}
         self.replies: dict[int, Granted] = {}
         self._wanted_tables: set[int] = set()
         """The tables for whose lock in the Config others have waited."""
@@ -274,7 +275,7 @@ class LockTable:
         self.wake()
         return wait
 
-    def owner_of(self, table: int) -> Locker | None:
+    def owner_of(self, table: int) -> Holder | None:
         """Return the holder whose transaction has locked a table in the Config."""
         return next((holder for holder, tables in self.logging.items() if table in tables), None)
 

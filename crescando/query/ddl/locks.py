@@ -33,7 +33,9 @@ def _lock(transaction: TransactionDispatcher, table: TableSchema, mode: LockMode
         require_writable(table)
     if interruptibly(transaction.table_locks.acquire(table, mode, waits=waits)):
         return False
-    if table.locked_by and mode >= LockMode.ROW_EXCLUSIVE:
+    # A transaction's fence admits other writers, like its own table lock.
+    weakest = LockMode.ROW_EXCLUSIVE if table.fence is None or table.stops_transactions else LockMode.SHARE
+    if table.locked_by and mode >= weakest:
         if not waits:
             raise unavailable(table)
         interruptibly(transaction.table_locks.await_writable(table))

@@ -11,8 +11,9 @@ import pytest
 from crescando_postgres import ServerThread
 
 import crescando
-from crescando.client.alteration import changes
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.locks.table import LockTable
+from tests.nodes.clusters import until
 from tests.scale import quick_cover
 
 psycopg = pytest.importorskip("psycopg")
@@ -275,24 +276,19 @@ def test_statements_that_race_with_ddl_succeed_or_ask_for_a_retry(pair):
     assert first.execute("SELECT count(*) FROM t").fetchone() == (n_inserted,)
 
 
-def test_alter_that_waited_for_a_lock_is_translated_again(pair, monkeypatch):
+def test_alter_that_waited_for_a_lock_is_translated_again(servers, pair, monkeypatch):
     first, second = pair
     first.execute("CREATE TABLE t (v text); INSERT INTO t VALUES ('a')")
-    is_locked, is_waiting = threading.Event(), threading.Event()
-    pin, require_unlocked = SchemaChange.pin, changes.require_unlocked
+    is_locked, pin = threading.Event(), SchemaChange.pin
+    waiter = LockTable.of(servers[1].store._dispatcher)
 
     def paused_pin(*arguments):
-        is_locked.set()
-        is_waiting.wait(60)
+        if not is_locked.is_set():
+            is_locked.set()
+            until(waiter.all_waits, "the second statement waits")
         return pin(*arguments)
 
-    def observed(schemas):
-        if is_locked.is_set():
-            is_waiting.set()
-        require_unlocked(schemas)
-
     monkeypatch.setattr(SchemaChange, "pin", paused_pin)
-    monkeypatch.setattr(changes, "require_unlocked", observed)
     with ThreadPoolExecutor(1) as pool:
         limiting = pool.submit(first.execute, "ALTER TABLE t ALTER v TYPE varchar(3)")
         is_locked.wait(60)

@@ -3,13 +3,14 @@
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from operator import methodcaller
 
 import pytest
 
 import crescando
 from crescando.client.alteration import changes
 from crescando.errors import TableChangedError
-from tests.scale import quick_cases, quick_cover
+from tests.scale import quick_cover
 
 
 @pytest.fixture(scope="module")
@@ -116,9 +117,10 @@ def test_run_transaction_is_repeated_when_its_returned_columns_change(store, oth
     assert returned == [(1, None)]
 
 
-@quick_cases(every=2)
+@quick_cover
+@pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize("n_rewriters", [1, 2])
-def test_repeated_rewrites_leave_a_writer_its_turn(store, monkeypatch, n_rewriters):
+def test_repeated_rewrites_leave_a_writer_its_turn(store, monkeypatch, n_rewriters, in_transaction):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
     is_locked, is_written, create_copy = threading.Event(), threading.Event(), changes.create_copy
 
@@ -141,7 +143,8 @@ def test_repeated_rewrites_leave_a_writer_its_turn(store, monkeypatch, n_rewrite
         is_locked.wait(60)
         try:
             for key in range(6):
-                store.sql("INSERT INTO t VALUES (?, 0)", (key,), timeout_s=60)
+                insert = methodcaller("sql", "INSERT INTO t VALUES (?, 0)", (key,), timeout_s=60)
+                store.run_transaction(insert, timeout_s=60) if in_transaction else insert(store)
         finally:
             is_written.set()
 
