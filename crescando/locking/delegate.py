@@ -113,6 +113,7 @@ class LockDelegate(LockQueues):
     def __init__(self) -> None:
         super().__init__()
         self.owns_all = self.needs_report = self.is_in_doubt = self._is_successor = False
+        self._had_company = False
         self.rights: dict[Space, Right] = {}
         self.recalled: dict[Space, bool] = {}
         self.outbox: list[ClientItem] = []
@@ -254,6 +255,7 @@ class LockDelegate(LockQueues):
 
     def on_rejoined(self) -> None:
         """Record that the cluster knows the client under a new identity, and has released its locks."""
+        self._had_company |= self.epoch > 0 and not (self.owns_all or self._is_successor)
         self._end_session()
         self.doubt = self.position = int(NO_POSITION)
 
@@ -272,7 +274,8 @@ class LockDelegate(LockQueues):
                 self._register(wait)
         self.outbox = [self._item_of(each, now_s) for each in self.requests.values()]
         holds = () if self.owns_all else self._holds(lambda _: True)
-        return LockReport(self.epoch, self._is_successor, self.owns_all, tuple(self.rights.items()), holds)
+        rights = tuple(self.rights.items())
+        return LockReport(self.epoch, self._is_successor, self.owns_all, rights, holds, self._had_company)
 
     def surrender(self, space: Space, now_s: float) -> None:
         """Return a space of `recalled`, unless a new right has replaced that."""
@@ -344,7 +347,7 @@ class LockDelegate(LockQueues):
                 case Wanted():
                     self._on_wanted(item, events)
                 case Accepted():
-                    self.is_in_doubt = self._is_successor = False
+                    self.is_in_doubt = self._is_successor = self._had_company = False
                     self.doubt = max(self.doubt, item.doubt)
                     events.lost += filter(None, map(self.known.get, item.lost))
                 case Rejected():

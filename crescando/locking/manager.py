@@ -138,6 +138,8 @@ class LockManager:
         if not self.delegations.admits(report):
             self._reject(session, aborts=False)
             return
+        if report.had_company and not self.sessions:
+            self._recovery.on_first_successor(now_s)
         self.sessions[client] = session
         if report.owns_all:
             self.delegations.set_sole(session)
@@ -180,7 +182,7 @@ class LockManager:
             case Present():
                 self._on_present(session, item)
             case Ask():
-                self._on_ask(session, item)
+                self._on_ask(session, item, now_s)
             case Answer():
                 if (asker := self.sessions.get(item.client)) is not None:
                     self._send(asker, Answer(item.number, session.client, item.body))
@@ -219,7 +221,8 @@ class LockManager:
     def _settle(self, space: Space, now_s: float) -> None:
         """Delegate a space or serve its deferred requests, or else keep it `_unsettled` until that works."""
         delegations, state = self.delegations, self.delegations.state_of(space)
-        if self.is_recovering or not delegations.clear_the_way(space):
+        is_early = self.is_recovering or now_s < self._recovery.rejoin_until_s
+        if is_early or not delegations.clear_the_way(space):
             self._unsettled[space] = None
             return
         if sessions := dict.fromkeys(x.holder.session for x in state.deferred if _is_verified(x)):
@@ -458,11 +461,14 @@ class LockManager:
 
     # Questions.
 
-    def _on_ask(self, session: Session, item: Ask) -> None:
+    def _on_ask(self, session: Session, item: Ask, now_s: float) -> None:
         clients = [x for x in item.clients or self.sessions if x in self.sessions and x != session.client]
         self._send(session, Asked(item.number, tuple(clients)))
-        for each in clients:
-            self._send(self.sessions[each], Question(item.number, session.client, item.topic, item.body))
+        for each in map(self.sessions.__getitem__, clients):
+            # An answer can take long, so a probe shows whether the client still runs.
+            each.probe(self._outbox, Wanted((), ()))
+            each.probed_s = min(each.probed_s, now_s)
+            self._send(each, Question(item.number, session.client, item.topic, item.body))
 
     # Output.
 

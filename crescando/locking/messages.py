@@ -228,7 +228,8 @@ ClientItem = Acquire | Attempt | Watch | Release | End | Surrender | Keep | Pres
 class LockReport(msgspec.Struct, frozen=True, array_like=True, tag="lock-report"):
     """Begins session number `epoch` with the client's rights, and the locks that they do not cover.
 
-    It `is_successor` if the client has joined the cluster again since its last accepted report.
+    It `is_successor` if the client has joined the cluster again since its last accepted report. It
+    `had_company` if other clients may have held locks when it left.
     """
 
     epoch: int
@@ -236,6 +237,7 @@ class LockReport(msgspec.Struct, frozen=True, array_like=True, tag="lock-report"
     owns_all: bool
     rights: tuple[tuple[Space, Right], ...]
     holds: tuple[Hold, ...]
+    had_company: bool = False
 
 
 class LockRequests(msgspec.Struct, frozen=True, array_like=True, tag="lock-requests"):

@@ -8,8 +8,12 @@ manager vouches for nothing while it is a member; see `LockReplies`.
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 
 from crescando.types import NO_POSITION, ProcessId
+
+REJOIN_S = 1.0
+"""How long grants wait for further clients after the first has rejoined a cluster that has restarted."""
 
 
 class Recovery:
@@ -21,10 +25,13 @@ class Recovery:
         Whether some clients may hold locks that they have yet to report.
     doubt : int
         The log position up to which clients may have committed locks that this manager has not seen.
+    rejoin_until_s : float
+        Until when the clients of an earlier run, which the Config does not list, may report their locks.
     """
 
     def __init__(self) -> None:
         self.is_active, self.doubt = True, int(NO_POSITION)
+        self.rejoin_until_s = -inf
         self._resumed: set[ProcessId] = set()
         self._unseen: set[ProcessId] = set()
         self._rejected: set[ProcessId] = set()
@@ -35,6 +42,11 @@ class Recovery:
             self._unseen.add(client)
         if self.is_active:
             self._resumed.add(client)
+
+    def on_first_successor(self, now_s: float) -> None:
+        """Record that a client has rejoined without the others that it knew, as after a restart."""
+        if self.rejoin_until_s == -inf:
+            self.rejoin_until_s = now_s + REJOIN_S
 
     def on_rejected(self, client: ProcessId) -> None:
         """Record that a client must report again."""
