@@ -16,7 +16,7 @@ PYTEST := $(BIN)/python $(PYTEST_ARGS)
 FIRST_TIER := plugins/postgres/tests/smoke $(addprefix tests/,smoke \
 	runtime transport consensus routing protocol catalog memory expressions \
 	engine/columns engine/statement engine/storage engine/scan/match engine/scan/read engine/scan/write \
-	roles durability composition backend administration client/bulk client/data client/execution transactions \
+	roles durability composition backend administration client/bulk client/data client/execution locking transactions \
 	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files mirror \
 	testing/conformance)
 

@@ -21,6 +21,12 @@ from crescando.testing.simulation.elastic import (
     draw_elastic_faults,
     run_elastic_seed,
 )
+from crescando.testing.simulation.lock_protocol.run import (
+    PROTOCOL_KINDS,
+    PROTOCOL_SITUATIONS,
+    draw_protocol_faults,
+    run_lock_protocol_seed,
+)
 from crescando.testing.simulation.locks import LOCK_SITUATIONS, run_lock_seed
 from crescando.testing.simulation.migrations import MIGRATION_SITUATIONS, run_migration_seed
 from crescando.testing.simulation.outages import (
@@ -103,6 +109,9 @@ WORLDS: dict[str, WorldSpec] = {
         run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),
     "locks": WorldSpec(run_lock_seed, draw_transaction_faults, TRANSACTION_KINDS, LOCK_SITUATIONS),
+    "lock-protocol": WorldSpec(
+        run_lock_protocol_seed, draw_protocol_faults, PROTOCOL_KINDS, PROTOCOL_SITUATIONS
+    ),
     "migrations": WorldSpec(
         run_migration_seed, draw_transaction_faults, TRANSACTION_KINDS, MIGRATION_SITUATIONS
     ),
