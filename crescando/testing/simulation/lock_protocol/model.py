@@ -20,7 +20,11 @@ DEADLOCK_S = 1.5
 """How long a cycle can last in a healthy network."""
 
 WAIT_S = 6.0
-"""How long a healthy client can wait after the start of the latest fault, even if that continues."""
+"""How long a healthy client can wait after the start of the latest fault, even if that continues.
+
+The manager finds a silent client only when that is in the way, so the delays of several can add up. The time
+therefore also restarts when an overdue client is expelled.
+"""
 
 OVERTAKING_S = 0.25
 """How much later than a waiter a request can begin and still precede it, in a healthy network."""

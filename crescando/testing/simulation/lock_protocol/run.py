@@ -117,6 +117,8 @@ class _World:
             if client.identity in overdue:
                 if self.model.reachable_s[client.identity.node] + REPAIR_S < now_s:
                     self.model.fail(f"false expulsion: {client.identity} responds")
+                if client.identity in self.cluster.config.clients:
+                    self.model.fault_s = now_s
                 self._expel(client, "expelled_overdue")
 
     def _expel_if_silent(self, client: LockClient) -> None:
