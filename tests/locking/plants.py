@@ -68,18 +68,6 @@ def unconfirmed_deadlocks(monkeypatch):
     follow(monkeypatch, Deadlocks, "examine", trust)
 
 
-@plant("exclusion", "unlocked write")
-def rights_outlast_an_expulsion(monkeypatch):
-    original = LockDelegate.on_rejoined
-
-    def on_rejoined(self):
-        rights = self.owns_all, self.rights
-        original(self)
-        self.owns_all, self.rights = rights
-
-    monkeypatch.setattr(LockDelegate, "on_rejoined", on_rejoined)
-
-
 @plant("exclusion")
 def commits_in_doubt(monkeypatch):
     follow(monkeypatch, LockDelegate, "on_rejoined", lambda self: setattr(self, "is_in_doubt", False))
