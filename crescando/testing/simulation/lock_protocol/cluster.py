@@ -170,6 +170,7 @@ class LockCluster:
         """Add an entry, which can change the Config."""
         self.config = config or self.config
         self.model.position += 1
+        self.model.counted["appended"] += 1
         self._history.append((self.config, self.model.position))
         if self.leader.is_current:
             self.leader.catch_up()
