@@ -427,7 +427,8 @@ class LockTable:
             number = self.unlocked_writes.get(space.table, 0)
             self.backend.after_writes(number, partial(self._surrender, space))
         for holder in events.lost:
-            cast("Locker", holder).lose(ConflictError(LOST))
+            if holder.held or holder.tables:  # Any other loses nothing, and its request is repeated.
+                cast("Locker", holder).lose(ConflictError(LOST))
         if events.lost:
             self.on_lost()
         for wait, is_lasting in events.victims.items():
