@@ -127,7 +127,8 @@ class StatementRunner:
             return request
         if request.shape.kind is not Kind.READ or strength is not None:
             mode = LockMode.ROW_EXCLUSIVE if strength is None else LockMode.LOCKED_ROWS
-            if not locker.try_lock_table(request.schema.id, mode):
+            table = request.schema.id
+            if not (locker.try_lock_table(table, mode) or (yield from locker.attempt_table(table, mode))):
                 return request
         overlay: Any = self._work.overlay_of(request.schema)
         if len(overlay.log) > overlay.spill_rows or (plan := row_statement(overlay.layout, request)) is None:

@@ -44,7 +44,7 @@ class TableLocks:
         self, table: TableSchema, mode: LockMode, *, waits: bool = True, is_courteous: bool = False
     ) -> Steps[bool]:
         """Take a lock, and return whether that needed a wait. Later requests pass one that `is_courteous`."""
-        if not (waits or (yield from self._locker.attempt_table(table.shared_id, mode))):
+        if not (waits or (yield from self._locker.attempt_table(table.shared_id, mode, is_final=True))):
             raise unavailable(table)
         return (yield from self._locker.lock_table(table.shared_id, mode, is_courteous=is_courteous))
 

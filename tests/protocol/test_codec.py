@@ -31,6 +31,7 @@ from crescando.engine.preparing import LongTable, RowSample, SampledColumn
 from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
+from crescando.locking import messages as locks
 from crescando.protocol import codec as wire
 from crescando.protocol import discovery as description
 from crescando.protocol import loads as loading
@@ -115,6 +116,8 @@ def deliveries() -> Any:
     return tuple(part for parts in Learner().learn(BATCH).deliveries.values() for part in parts)
 
 
+SPACE, OWNER, LOCK = locks.Space(7, False), locks.Owner(1, 2, False, True), locks.Lock(7, b"key", 3)
+
 MESSAGES: list[Any] = [
     paxos.Accept(BALLOT, 3, BATCH, 2),
     paxos.Accept(BALLOT, 3, None, 2),
@@ -152,6 +155,9 @@ MESSAGES: list[Any] = [
     ecast.SnapshotReadRequest(of(read(1)), -1, 4),
     ecast.Lease(1.5, 9),
     ecast.LeaseRequest(1.5),
+    locks.LockReport(2, True, False, ((SPACE, locks.Right.SOLE),), (locks.Hold(OWNER, (LOCK,)),)),
+    locks.LockRequests((locks.Acquire(3, OWNER, LOCK, 0.5), locks.Watch(4, OWNER, locks.TableTurn(7), 0.0))),
+    locks.LockReplies(2, -1, 90, (locks.Granted(3, (0,)), locks.Delegate(SPACE, locks.Right.COMMON))),
     ecast.Pulse(BALLOT, 1 << 40),
     ecast.QuorumStatus(False),
     ecast.ReadRefused((3, 4), "é"),

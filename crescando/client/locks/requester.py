@@ -298,9 +298,8 @@ class Requester(Holder):
             queues.take_table(self, table, mode)
             return True
 
-    def attempt_table(self, table: int, mode: LockMode) -> Steps[bool]:
-        """Like a final `attempt`, for a table."""
-        may_be_released = True
+    def attempt_table(self, table: int, mode: LockMode, *, is_final: bool = False) -> Steps[bool]:
+        """Like `attempt`, for a table."""
         while True:
             with self.table.mutex:
                 if self.try_lock_table(table, mode):
@@ -309,9 +308,9 @@ class Requester(Holder):
                     return False
             reply = yield from self._try_centrally(Trial(self, table, [], mode=mode))
             if reply is not None and not reply.indexes:
-                if not (may_be_released and reply.others):
+                if not (is_final and reply.others):
                     return False
-                may_be_released = False
+                is_final = False
                 yield self.table.questions.ask("", b"", reply.others, RELEASE_S)
 
     def lock_table(self, table: int, mode: LockMode, *, is_courteous: bool = False) -> Steps[bool]:
