@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import PurePosixPath
 
-CORES = ("consensus", "routing", "engine", "transport.framing", "transport.codec")
+CORES = ("consensus", "routing", "locking", "engine", "transport.framing", "transport.codec")
 """Pure: same inputs, same outputs."""
 
 CLOCKS = frozenset({"time"})

@@ -16,6 +16,7 @@ from crescando.locking.messages import (
     LockReport,
     Present,
     Release,
+    Restate,
     Surrender,
     Watch,
 )
@@ -37,6 +38,8 @@ def is_valid(item: ClientItem | LockReport) -> bool:
             return _are_valid(item.locks) and all(each.space == item.space for each in item.locks)
         case Watch():
             return isfinite(item.waited_s)
+        case Restate():
+            return _are_valid(item.hold.locks)
         case Release():
             return _are_valid(item.released + item.weakened) and all(x.key is not None for x in item.weakened)
         case Surrender():
@@ -80,6 +83,8 @@ def _n_added(item: ClientItem | LockReport) -> int:
             return _n_held(item.holds) + 3 * len(item.waits)
         case LockReport():
             return _n_held(item.holds) + len(item.rights)
+        case Restate():
+            return _n_held((item.hold,))
         case Keep():
             return len(item.spaces)
         case Present():

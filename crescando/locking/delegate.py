@@ -24,6 +24,7 @@ from typing import Any
 
 from crescando.locking.messages import (
     HOLDER_LOCKS_MAX,
+    MARKER_KEY,
     Accepted,
     Acquire,
     Attempt,
@@ -43,6 +44,7 @@ from crescando.locking.messages import (
     Recall,
     Rejected,
     Release,
+    Restate,
     Right,
     Space,
     Surrender,
@@ -195,6 +197,17 @@ class LockDelegate(LockQueues):
         if not (holder.held or holder.tables):
             self.forget(holder)
 
+    def restate(self, names: Iterable[Name], requester: object) -> dict[Name, LockStrength]:
+        """Have the manager record the locks on some names, except a requester's; return the strongest."""
+        locks, strongest = dict[Holder, list[Lock]](), dict[Name, LockStrength]()
+        for name in names:
+            for holder, strength in self.holders.get(name, {}).items():
+                if holder is not requester and not self.may_grant_name(holder, name[0]):
+                    locks.setdefault(holder, []).append(Lock(name[0], key_of(name), strength))
+                    strongest[name] = max(strength, strongest.get(name, strength))
+        self.outbox += (Restate(Hold(self._owner(holder), tuple(own))) for holder, own in locks.items())
+        return strongest
+
     def report_release(
         self, holder: Holder, names: Iterable[Name], tables: Iterable[tuple[int, LockMode]] = ()
     ) -> None:
@@ -303,7 +316,7 @@ class LockDelegate(LockQueues):
                     if len(own) < HOLDER_LOCKS_MAX or not name[1]:
                         own[Lock(name[0], key_of(name), strength)] = None
                     else:
-                        own[Lock(name[0], b"", LockStrength.UPDATE)] = None
+                        own[Lock(name[0], MARKER_KEY, LockStrength.KEY_SHARE)] = None
         for table, modes in self.table_holders.items():
             for mode, owners in modes.items():
                 if is_wanted(Space(table, True)) and not self.may_grant_table(table, mode):

@@ -21,7 +21,7 @@ from crescando.types import ProcessId
 KEY_BYTES = 12
 
 HOLDER_LOCKS_MAX = 100_000
-"""The names that the manager records for one holder. Further ones lock their tables' gates instead."""
+"""The names that the manager records for one holder. Further ones are implicit, as in a large write."""
 
 
 class Space(NamedTuple):
@@ -163,6 +163,12 @@ class Hold(NamedTuple):
     locks: tuple[Lock, ...]
 
 
+class Restate(_Item, frozen=True, tag="restate"):
+    """Repeats locks that another holder has asked for, in case the manager has not recorded them."""
+
+    hold: Hold
+
+
 class Release(_Item, frozen=True, tag="release"):
     """Releases some locks, reduces others to the given strengths, and can withdraw a `request` first."""
 
@@ -222,7 +228,20 @@ class ListWaits(_Item, frozen=True, tag="list-waits"):
     number: int
 
 
-ClientItem = Acquire | Attempt | Watch | Release | End | Surrender | Keep | Present | Ask | Answer | ListWaits
+ClientItem = (
+    Acquire
+    | Attempt
+    | Watch
+    | Restate
+    | Release
+    | End
+    | Surrender
+    | Keep
+    | Present
+    | Ask
+    | Answer
+    | ListWaits
+)
 
 
 class LockReport(msgspec.Struct, frozen=True, array_like=True, tag="lock-report"):

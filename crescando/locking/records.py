@@ -13,7 +13,7 @@ from crescando.locking.sessions import RemoteHolder
 from crescando.types import ProcessId
 
 LOCKS_MAX, SMALL_HOLDER_LOCKS = 500_000, 1_000
-"""Beyond the first number of names in all, a holder with more than the second locks gates instead."""
+"""Beyond the first number of names in all, the further locks of a holder with the second are implicit."""
 
 
 class LockRecords(LockQueues):
@@ -38,8 +38,8 @@ class LockRecords(LockQueues):
         """Return whether a holder can have a lock without waiting."""
         return _has(holder, lock) or self.can_grant(wait_for(holder, lock, inf, 0))
 
-    def add(self, holder: RemoteHolder, lock: Lock) -> None:
-        """Record a lock. Past the limits, the table's gate stands for a row, which bounds the memory."""
+    def add(self, holder: RemoteHolder, lock: Lock, *, is_wanted: bool = False) -> None:
+        """Record a lock. Past the limits, the table's marker stands for a row unless that `is_wanted`."""
         if _has(holder, lock):
             return
         if lock.key is None:
@@ -47,8 +47,9 @@ class LockRecords(LockQueues):
             return
         name, strength, n_held = _name_of(lock), LockStrength(lock.mode), len(holder.held)
         is_full = n_held >= SMALL_HOLDER_LOCKS and len(self.holders) >= LOCKS_MAX
-        if (is_full or n_held >= HOLDER_LOCKS_MAX) and name not in holder.held and lock.key != MARKER_KEY:
-            name, strength = (lock.table, b""), LockStrength.UPDATE
+        is_row = lock.table >= 0 and lock.key not in (b"", MARKER_KEY)
+        if (is_full or n_held >= HOLDER_LOCKS_MAX) and is_row and not (is_wanted or name in holder.held):
+            name, strength = (lock.table, MARKER_KEY), LockStrength.KEY_SHARE
         self.take(holder, name, strength)
 
     def reduce(self, holder: RemoteHolder, item: Release) -> None:

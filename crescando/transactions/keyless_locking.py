@@ -13,7 +13,8 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.locker import LockedRow, Locker
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.state import LockedRow
 from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Term

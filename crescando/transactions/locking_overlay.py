@@ -13,7 +13,8 @@ from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import only_locked
-from crescando.client.locks.locker import LockedRow, Locker
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.state import LockedRow
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Term
 from crescando.engine.write_results import Count

@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from crescando.locking.manager import LockManager
+from crescando.locking.lock_manager import LockManager
 from crescando.locking.messages import Acquire, Attempt, Hold, Lock, LockReport, LockRequests, Owner
 from crescando.locking.modes import LockStrength
 from crescando.testing.simulation.lock_protocol.cluster import ModelConfig

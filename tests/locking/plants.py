@@ -1,10 +1,10 @@
 """Faults to plant in the lock protocol. Each lists the violations that can reveal it."""
 
-from crescando.locking import manager
+from crescando.locking import lock_manager
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.delegation import Delegations
-from crescando.locking.manager import LockManager
+from crescando.locking.lock_manager import LockManager
 from crescando.locking.queues import LockQueues
 from crescando.locking.recovery import Recovery
 from crescando.locking.sessions import Session
@@ -85,8 +85,8 @@ def vouching_for_unseen_clients(monkeypatch):
 
 @plant("hidden commit")
 def vouching_across_an_expulsion(monkeypatch):
-    accepted = manager.Accepted
-    monkeypatch.setattr(manager, "Accepted", lambda lost, _: accepted(lost, -1))
+    accepted = lock_manager.Accepted
+    monkeypatch.setattr(lock_manager, "Accepted", lambda lost, _: accepted(lost, -1))
 
 
 @plant("starvation")

@@ -7,6 +7,7 @@ import pytest
 from crescando.locking import admission, delegation, records
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.messages import (
+    MARKER_KEY,
     Attempt,
     Delegate,
     End,
@@ -19,6 +20,7 @@ from crescando.locking.messages import (
     Recall,
     Rejected,
     Release,
+    Restate,
     Right,
     Space,
     Surrender,
@@ -32,33 +34,36 @@ from tests.locking.bench import A, B, Bench, C, acquire, attempt, owner, report,
 ROWS = Space(1, is_relation=False)
 
 
-def test_a_gate_stands_for_the_rows_past_a_holders_limit():
+def test_a_marker_stands_for_the_rows_past_a_holders_limit_until_they_are_wanted():
     bench, limit = Bench.central(), records.HOLDER_LOCKS_MAX
     (reply,) = bench.send(A, attempt(1, [row(each) for each in range(limit + 50)]))[A]
     assert len(reply.indexes) == limit + 50
     assert len(bench.manager.sessions[A].holders[1].held) == limit + 1
+    (reply,) = bench.send(B, acquire(1, row(limit + 20)))[B]
+    assert reply.examiners == (A,)
+    bench.send(A, Restate(Hold(owner(1), (row(limit + 10),))))
     assert B not in bench.send(B, acquire(1, row(limit + 10)))
     assert [type(each) for each in bench.send(A, End(1))[B]] == [Granted]
 
 
-def test_a_report_has_a_gate_for_the_rows_past_a_holders_limit(monkeypatch):
+def test_a_report_has_a_marker_for_the_rows_past_a_holders_limit(monkeypatch):
     monkeypatch.setattr("crescando.locking.delegate.HOLDER_LOCKS_MAX", 10)
     delegate, holder = LockDelegate(), Holder(Party())
     for each in range(50):
         delegate.take(holder, (1, (0,), (each,)), LockStrength.SHARE)
     (hold,) = delegate.report(0.0).holds
-    assert hold.locks[10:] == (Lock(1, b"", LockStrength.UPDATE),)
+    assert hold.locks[10:] == (Lock(1, MARKER_KEY, LockStrength.KEY_SHARE),)
 
 
-def test_past_the_total_limit_only_large_holders_lock_gates(monkeypatch):
+def test_past_the_total_limit_only_large_holders_have_markers(monkeypatch):
     monkeypatch.setattr(records, "LOCKS_MAX", 100)
     monkeypatch.setattr(records, "SMALL_HOLDER_LOCKS", 10)
     bench = Bench.central()
     bench.send(A, attempt(1, [row(each) for each in range(99)]))
     bench.send(B, attempt(1, [row(each) for each in range(100, 110)]))
-    assert not bench.manager.queues.gates
+    assert (1, MARKER_KEY) not in bench.manager.queues.holders
     bench.send(A, attempt(1, [row(each) for each in range(200, 900)]))
-    assert (list(bench.manager.queues.gates), len(bench.manager.queues.holders)) == ([1], 111)
+    assert ((1, MARKER_KEY) in bench.manager.queues.holders, len(bench.manager.queues.holders)) == (True, 111)
 
 
 def test_the_oldest_right_is_recalled_past_the_limit():

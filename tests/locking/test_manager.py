@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from crescando.locking.manager import GIVE_UP_S, OVERDUE_S, TICK_S
+from crescando.locking.lock_manager import GIVE_UP_S, OVERDUE_S, TICK_S
 from crescando.locking.messages import (
     Accepted,
     Deadlocked,

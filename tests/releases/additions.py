@@ -7,6 +7,7 @@ from tests.releases.compatibility import Addition
 
 ADDITIONS = [
     Addition("client.LoadTicket.varying", 11, "Only new clients write it, and they need level 11."),
+    Addition("client:ListingAnswer", 11, "It answers a question from the lock manager."),
     Addition("client:LockAnswer", 11, "It answers a question from the lock manager."),
     Addition("client:LockQuestion", 11, "The lock manager passes it only to the clients that use it."),
     Addition("client.PartReceipt.stable_digest", 11, "Only new clients write it, and they need level 11."),

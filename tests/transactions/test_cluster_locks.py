@@ -121,6 +121,29 @@ def test_nowait_and_skip_locked_see_another_clients_locks_only_until_they_end(pa
             assert transaction.sql(LOCK.format("a", 1) + " NOWAIT").rows() == [(0,)]
 
 
+@pytest.mark.parametrize("is_delegated", [False, True])
+def test_locks_beyond_the_managers_limit_stop_only_their_rows(pair, pool, monkeypatch, is_delegated):
+    for module in "records", "delegate":
+        monkeypatch.setattr(f"crescando.locking.{module}.HOLDER_LOCKS_MAX", 1)
+    pair[0].sql("INSERT INTO a VALUES (4, 0), (5, 0), (6, 0)")
+    if not is_delegated:
+        increment(pair[1], "a")
+    holder = pair[0].begin(locks=True)
+    holder.sql("SELECT id FROM a WHERE id < 6 ORDER BY id FOR UPDATE")
+    for session, key in (pair[1], 4), (pair[0], 5):
+        with session.begin(locks=True) as transaction:
+            with pytest.raises(LockNotAvailableError):
+                transaction.sql(LOCK.format("a", key) + " NOWAIT")
+            assert transaction.sql("SELECT id FROM a ORDER BY id FOR UPDATE SKIP LOCKED").rows() == [(6,)]
+            transaction.sql("INSERT INTO a VALUES (7, 0)")
+            transaction.sql("DELETE FROM a WHERE id = 7")
+    waiter = pair[1].begin(locks=True)
+    running = blocked(pool, pair[1], waiter, LOCK.format("a", 3))
+    holder.sql("UPDATE a SET n = 9 WHERE id = 3")
+    holder.commit()
+    assert running.result(30).rows() == [(9,)]
+
+
 def test_clients_that_are_alone_on_their_tables_send_nothing(pair, monkeypatch):
     monkeypatch.setattr(delegation, "QUIET_S", 0.05)
     for session in pair:

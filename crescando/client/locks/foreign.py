@@ -9,22 +9,19 @@ import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.questions import Questions
+from crescando.client.locks.state import ClientHolder, Coverage, ImplicitLocks, LockState
 from crescando.errors import CrescandoError
 from crescando.locking.messages import Question
 from crescando.locking.modes import LockStrength
-from crescando.locking.queues import Name
+from crescando.locking.queues import Holder, Name
 from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.client.locks.locker import Locker
-    from crescando.client.locks.requester import Requester
-    from crescando.client.locks.table import LockTable
 
 Key = tuple[Any, ...]
 WireName = tuple[int, tuple[int, ...], Key]
@@ -32,12 +29,21 @@ WireName = tuple[int, tuple[int, ...], Key]
 Locks = dict[Name, dict[Hashable, LockStrength]]
 """The holders of some names. Each is a `Locker`, or another client with its number for one."""
 
-Coverage = dict[Name, tuple[LockStrength, bool]]
-"""The strength of the implicit lock on some names, and whether its holder now has that explicitly."""
-
 Answering = Callable[[bytes | None], None]
 
 _LOCKS, _WRITTEN, _EXAMINE = "locks", "written", "examine"
+
+
+class Asker(Hashable, Protocol):
+    """The members of a `requester.Requester` that the questions need."""
+
+    number: int
+    held: dict[Name, LockStrength]
+    questions: Questions
+
+    def sharers(self, table: int) -> Steps[Sequence[ProcessId]]: ...
+
+    def weaken(self, strengths: dict[Name, LockStrength | None]) -> None: ...
 
 
 class LockQuestion(msgspec.Struct, frozen=True, array_like=True):
@@ -75,10 +81,10 @@ def _question_in(question: Question) -> LockQuestion:
     return replace(asked, names=list(map(_restored, asked.names)), keys=list(map(_restored_key, asked.keys)))
 
 
-def answer_for_locks(table: LockTable) -> None:
+def answer_for_locks(questions: Questions) -> None:
     """Register the responders of this module."""
     for topic, respond in (_LOCKS, _on_locks), (_WRITTEN, _on_written), (_EXAMINE, _on_examine):
-        table.questions.responders[topic] = partial(respond, table)
+        questions.responders[topic] = partial(respond, questions.state)
 
 
 def _restored(name: WireName) -> Name:
@@ -91,109 +97,124 @@ def _restored_key(values: Key) -> Key:
 
 
 def _ask(
-    locker: Requester, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
+    locker: Asker, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
 ) -> Steps[dict[ProcessId, LockAnswer]]:
     if not clients:
         return {}
-    yield (asked := locker.table.questions.ask(topic, _encode(question), clients))
+    yield (asked := locker.questions.ask(topic, _encode(question), clients))
     return {client: msgspec.msgpack.decode(body, type=LockAnswer) for client, body in asked.result().items()}
 
 
 # The locked rows of a table.
 
 
-def local_locks(table: LockTable, table_id: int, without: Requester | None) -> Locks:
+def local_locks(state: LockState, table_id: int, without: object) -> Locks:
     """Return the row locks that this client's transactions hold in a table."""
-    with table.mutex:
+    with state.mutex:
         locks: Locks = {
             name: {each: held for each, held in holders.items() if each is not without}
-            for name, holders in table.queues.holders.items()
+            for name, holders in state.queues.holders.items()
             if name[0] == table_id and name[1]
         }
     return {name: holders for name, holders in locks.items() if holders}
 
 
-def locks_of_others(locker: Requester, table: int) -> Steps[Locks]:
+def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
     """Return the row locks that all other transactions hold in a table."""
     clients = yield from locker.sharers(table)
     answers = yield from _ask(locker, _LOCKS, LockQuestion(table, locker.number), clients)
-    locks = local_locks(locker.table, table, locker)
+    locks = local_locks(locker.questions.state, table, locker)
     for client, answer in answers.items():
         for name, number, strength in answer.locks:
             locks.setdefault(_restored(name), {})[client, number] = strength
     return locks
 
 
-def _on_locks(table: LockTable, question: Question, answer: Answering) -> None:
-    locks = local_locks(table, _question_in(question).table, None)
-    listed = [(name, cast("Locker", x).number, held) for name in locks for x, held in locks[name].items()]
+def _on_locks(state: LockState, question: Question, answer: Answering) -> None:
+    locks = local_locks(state, _question_in(question).table, None)
+    listed = [(name, cast("Holder", x).number, held) for name in locks for x, held in locks[name].items()]
     answer(_encode(LockAnswer(locks=listed)))
 
 
 # Whether locked rows have been written.
 
 
-def only_locked(locker: Requester, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
+def only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
     """Return those of some primary keys that other transactions have locked, but that none has written."""
     if not rows:
         return []
     question = LockQuestion(rows[0][0][0], locker.number, *zip(*rows, strict=True))
     answers = yield from _ask(locker, _WRITTEN, question, (yield from locker.sharers(question.table)))
-    states = [_states(locker.table, rows, locker), *(each.states for each in answers.values())]
+    states = [_states(locker.questions.state, rows, locker), *(each.states for each in answers.values())]
     return [key for (_, key), *own in zip(rows, *states, strict=True) if False in own and True not in own]
 
 
-def _states(
-    table: LockTable, rows: Iterable[tuple[Name, Key]], without: Requester | None
-) -> list[bool | None]:
+def _states(state: LockState, rows: Iterable[tuple[Name, Key]], without: object) -> list[bool | None]:
     """Return for each row whether a holder has written it, or None if it has no holder."""
     states = []
-    with table.mutex:
+    with state.mutex:
         for name, key in rows:
-            holders = [cast("Locker", x) for x in table.queues.holders.get(name, ()) if x is not without]
-            implicit = table.implicit.get(name[0])
+            holders = [
+                cast("ClientHolder", x) for x in state.queues.holders.get(name, ()) if x is not without
+            ]
+            implicit = state.implicit.get(name[0])
             is_written = implicit is not None and implicit.holder in holders
             is_written = is_written or any(key in each.written.get(name[0], ()) for each in holders)
             states.append(is_written if holders else None)
     return states
 
 
-def _on_written(table: LockTable, question: Question, answer: Answering) -> None:
+def _on_written(state: LockState, question: Question, answer: Answering) -> None:
     asked = _question_in(question)
-    answer(_encode(LockAnswer(states=_states(table, zip(asked.names, asked.keys, strict=True), None))))
+    answer(_encode(LockAnswer(states=_states(state, zip(asked.names, asked.keys, strict=True), None))))
 
 
 # Implicit locks.
 
 
-def examine_everywhere(
-    locker: Requester, names: Sequence[Name], clients: Sequence[ProcessId]
-) -> Steps[Coverage]:
+def examine_everywhere(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
     """Have the implicit locks on some names made explicit, here and in some other clients."""
-    coverage: Coverage = {}
-    implicit = locker.table.implicit.get(names[0][0])
-    if implicit is not None and implicit.holder is not locker:
+    state, coverage = locker.questions.state, Coverage()
+    implicit = state.implicit.get(names[0][0])
+    if implicit is not None and implicit.holder is not cast("object", locker):
         coverage = yield from implicit.examine(locker, names)
+    _add_unrecorded(state, names, locker, coverage)
     answers = yield from _ask(locker, _EXAMINE, LockQuestion(names[0][0], locker.number, names), clients)
     for answer in answers.values():
-        coverage.update((names[at], (strength, is_explicit)) for at, strength, is_explicit in answer.covered)
+        for at, strength, is_explicit in answer.covered:
+            coverage[names[at]] = max(
+                (strength, is_explicit), coverage.get(names[at], (strength, is_explicit))
+            )
     return coverage
 
 
-def _on_examine(table: LockTable, question: Question, answer: Answering) -> None:
-    asked = _question_in(question)
-    if (implicit := table.implicit.get(asked.table)) is None:
-        answer(None)
-        return
+def _add_unrecorded(state: LockState, names: Sequence[Name], requester: object, coverage: Coverage) -> None:
+    """Add the ordinary locks in this client, which the manager omits if their holder has too many."""
+    with state.mutex:
+        strongest = state.queues.restate(names, requester)
+    state.wake()
+    for name, strength in strongest.items():
+        coverage[name] = max((strength, True), coverage.get(name, (strength, True)))
 
-    def steps() -> Steps[None]:
+
+def _on_examine(state: LockState, question: Question, answer: Answering) -> None:
+    asked = _question_in(question)
+
+    def finish(coverage: Coverage) -> None:
+        _add_unrecorded(state, asked.names, None, coverage)
+        covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
+        answer(_encode(LockAnswer(covered=covered)))
+
+    def steps(implicit: ImplicitLocks) -> Steps[None]:
         coverage: Coverage = {}
         try:
             # It fails if the holder has ended. Validation covers any other cause.
             with suppress(CrescandoError):
                 coverage = yield from implicit.examine((question.client, asked.holder), asked.names)
         finally:
-            covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
-            answer(_encode(LockAnswer(covered=covered)))
+            finish(coverage)
 
-    implicit.spawn(steps())
+    if (implicit := state.implicit.get(asked.table)) is None:
+        finish({})
+    else:
+        implicit.spawn(steps(implicit))

@@ -5,44 +5,25 @@ those that it covers as ordinary locks, so that waits, deadlocks and NOWAIT work
 
 Where the manager grants them, the requester locks first and has the names examined afterwards, while the
 holder announces a statement first and lists the locks of others afterwards. So at least one sees the other.
+The ordinary locks that exceed the manager's limits are examined in the same way.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Sequence
+from typing import cast
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.foreign import Coverage, examine_everywhere
+from crescando.client.locks.foreign import Asker, examine_everywhere
 from crescando.locking.messages import Granted
 from crescando.locking.modes import LockStrength
-from crescando.locking.queues import Name
-
-if TYPE_CHECKING:
-    from crescando.client.locks.locker import Locker
-    from crescando.client.locks.requester import Requester
-
-
-class ImplicitLocks(Protocol):
-    """The implicit locks of a `holder` in one table; see `transactions.forks.row_locks`.
-
-    While its client grants the table's locks, another transaction can lock only the `examined` names.
-    """
-
-    holder: Locker
-    examined: set[Name]
-
-    def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
-        """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`."""
-
-    def spawn(self, steps: Steps[None]) -> None:
-        """Run steps outside the store's thread."""
+from crescando.locking.queues import Holder, Name
 
 
 class LateExamination:
     """The examination of names that a transaction requests from the manager."""
 
-    def __init__(self, locker: Requester, names: Sequence[Name], strength: LockStrength) -> None:
+    def __init__(self, locker: Asker, names: Sequence[Name], strength: LockStrength) -> None:
         self._locker, self._names, self._strength = locker, names, strength
         self._before = {name: locker.held.get(name) for name in names}
         self._passed: set[Name] = set()
@@ -51,8 +32,7 @@ class LateExamination:
     def admits(self, taken: Sequence[Name], reply: Granted | None) -> Steps[bool]:
         """Return whether some granted locks stand. Otherwise release them, for another request."""
         locker, examiners = self._locker, () if reply is None else reply.examiners
-        implicit = locker.table.implicit.get(self._names[0][0])
-        if not (examiners or (implicit is not None and implicit.holder is not locker)):
+        if not (examiners or self._has_local_cause(taken)):
             return True
         passed = () if reply is not None and reply.has_waited else self._passed
         if not (doubtful := [name for name in taken if name[1] and name not in passed]):
@@ -67,6 +47,15 @@ class LateExamination:
         coverage = yield from examine_everywhere(locker, busy, examiners)
         self._passed.update(name for name, (_, is_explicit) in coverage.items() if not is_explicit)
         return False
+
+    def _has_local_cause(self, taken: Sequence[Name]) -> bool:
+        """Return whether a transaction of this client may have a lock that the manager does not know."""
+        state, locker = self._locker.questions.state, cast("Holder", self._locker)
+        implicit = state.implicit.get(self._names[0][0])
+        if implicit is not None and implicit.holder is not locker:
+            return True
+        with state.mutex:
+            return any(state.queues.blockers(locker, name, self._strength) for name in taken)
 
     def release(self, names: Sequence[Name]) -> None:
         """Return some of the locks to their strengths before the request."""

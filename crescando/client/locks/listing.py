@@ -14,19 +14,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, cast
+from typing import Literal, NamedTuple
 
 import msgspec
 
 from crescando.client.futures.waiting import block_all
+from crescando.client.locks.questions import Questions
 from crescando.errors import ClosedError
 from crescando.locking.messages import ListedWait, Question, key_of
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.locking.queues import ADVISORY, NEW_OBJECTS, Name, NameWait, Party, TableWait, Wait
 from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.client.locks.table import LockTable
 
 LISTING_S = 1.0
 """How long a listing waits for the manager and the other clients. It omits those that are late."""
@@ -93,12 +91,14 @@ class ListedParty(msgspec.Struct):
 
 Parties = dict[PartyId, ListedParty]
 
-_decode = msgspec.msgpack.Decoder(list[tuple[PartyId, ListedParty]]).decode
+
+class ListingAnswer(msgspec.Struct):
+    """The parties of one client."""
+
+    parties: list[tuple[PartyId, ListedParty]]
 
 
-class _Member(Protocol):
-    @property
-    def process(self) -> ProcessId | None: ...
+_decode = msgspec.msgpack.Decoder(ListingAnswer).decode
 
 
 class Listing:
@@ -110,15 +110,15 @@ class Listing:
         Returns the sessions of the servers that use the client. It must not block.
     """
 
-    def __init__(self, table: LockTable) -> None:
-        self._table = table
+    def __init__(self, questions: Questions) -> None:
+        self._questions, self._state = questions, questions.state
         self.describe: Callable[[], Mapping[Party, Description]] = dict
-        table.questions.responders[_TOPIC] = self._respond
+        questions.responders[_TOPIC] = self._respond
 
     @property
     def client(self) -> ProcessId:
         """The name of this client in a listing."""
-        return cast("_Member", self._table.backend).process or _EXPELLED
+        return self._state.backend.process or _EXPELLED
 
     def fetch(self) -> Parties:
         """Return the parties of this client and of all that answer. It blocks for up to `LISTING_S`.
@@ -129,7 +129,7 @@ class Listing:
         parties = self._own()
         for answer in answers.values():
             with suppress(msgspec.DecodeError):
-                parties.update(_decode(answer))
+                parties.update(_decode(answer).parties)
         for each in waits:
             if each.client != self.client and each.client not in answers:
                 unknown = Waiting(table=None, lock=None, is_central=True, blockers=set())
@@ -138,8 +138,8 @@ class Listing:
         return parties
 
     def _ask_others(self) -> tuple[dict[ProcessId, bytes], tuple[ListedWait, ...]]:
-        questions = self._table.questions
-        if not self._table.backend.reaches_leader:
+        questions = self._questions
+        if not self._state.backend.reaches_leader:
             return {}, ()
         try:
             answers, waits = questions.ask(_TOPIC, b"", timeout_s=LISTING_S), questions.list_waits(LISTING_S)
@@ -149,13 +149,13 @@ class Listing:
         return answers.result() if answers.done() else {}, waits.result() if waits.done() else ()
 
     def _respond(self, question: Question, answer: Callable[[bytes | None], None]) -> None:
-        answer(msgspec.msgpack.encode(list(self._own().items())))
+        answer(msgspec.msgpack.encode(ListingAnswer(list(self._own().items()))))
 
     def _own(self) -> Parties:
         """Return the parties of this client at one moment."""
         listed = {party: ListedParty(description) for party, description in self.describe().items()}
-        queues, me = self._table.queues, self.client
-        with self._table.mutex:
+        queues, me = self._state.queues, self.client
+        with self._state.mutex:
             for table, modes in queues.table_holders.items():
                 for mode, holders in modes.items():
                     for party in {each.party for each in holders} & listed.keys():
@@ -169,11 +169,11 @@ class Listing:
             return {self._id_of(party, me): each for party, each in listed.items()}
 
     def _id_of(self, party: Party, me: ProcessId) -> PartyId:
-        party.number = party.number or self._table.queues.next_number()
+        party.number = party.number or self._state.queues.next_number()
         return PartyId(me, party.number)
 
     def _waiting(self, wait: Wait, me: ProcessId) -> Waiting:
-        blockers = {self._id_of(each.party, me) for each in self._table.queues.awaited_by(wait)}
+        blockers = {self._id_of(each.party, me) for each in self._state.queues.awaited_by(wait)}
         if isinstance(wait, NameWait):
             table = wait.name[0]
         elif isinstance(wait, TableWait):
@@ -181,7 +181,7 @@ class Listing:
         elif (schema := wait.context.table) is None:
             table = ADVISORY
         else:
-            table, owner = schema.id, self._table.owner_of(schema.id)
+            table, owner = schema.id, self._state.owner_of(schema.id)
             if owner is not None and owner.party is not wait.holder.party:
                 blockers.add(self._id_of(owner.party, me))
             elif schema.locked_by is not None:

@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from crescando._clock import time
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.requester import ROLLED_BACK, LockSettings, Requester, Values
-from crescando.client.locks.requester import LockedRow as LockedRow
+from crescando.client.locks.requester import ROLLED_BACK, LockSettings, Requester
+from crescando.client.locks.state import LockedRow
 from crescando.client.locks.table import LockTable
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.modes import LockMode, LockStrength
@@ -51,8 +51,6 @@ class Locker(Requester):
     ----------
     rows : dict
         The `LockedRow` of some locks.
-    written : dict
-        By table, a live view of the primary keys that the transaction has written.
     lenders : list of Locker
         Those from which it has borrowed rows since it last waited for their outcomes.
     """
@@ -70,7 +68,6 @@ class Locker(Requester):
         super().__init__(table, settings, party or Party())
         self._is_in_party = party is not None
         self.rows: dict[Name, LockedRow] = {}
-        self.written: dict[int, Collection[Values]] = {}
         self.lenders: list[Locker] = []
         self._undo: list[tuple[dict[Any, Any], Any, Any]] = []
         self._n_running = 0
@@ -96,7 +93,7 @@ class Locker(Requester):
         return bool(self._n_running or self.party.wait)
 
     def expire(self, now_s: float) -> bool:
-        """Abort the transaction if it has been idle for too long. The caller holds the mutex."""
+        """See `ClientHolder.expire`."""
         idle_s = self._settings.idle_s
         if self.is_running or not idle_s:
             return False
@@ -108,7 +105,7 @@ class Locker(Requester):
         return True
 
     def lose(self, error: ConflictError) -> None:
-        """Abort the transaction, because other clients have received some of its locks."""
+        """See `ClientHolder.lose`."""
         self._end_requests(error)
         if not self.is_lasting:
             for each in filter(None, (self, self.principal)):

@@ -10,15 +10,13 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from crescando.client.futures.promise import Promise
+from crescando.client.locks.state import LockState
 from crescando.errors import ClosedError
 from crescando.locking.messages import Answer, Ask, Asked, Gone, ListedWait, ListWaits, Question, WaitList
 from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.client.locks.table import LockTable
 
 Responder = Callable[[Question, Callable[[bytes | None], None]], None]
 """Runs in the store's thread, so it must not block. It passes its answer to the function, from any thread."""
@@ -39,8 +37,8 @@ class _Open:
 class Questions:
     """The questions of one client, and its `responders` by topic. It is thread-safe."""
 
-    def __init__(self, table: LockTable) -> None:
-        self._table = table
+    def __init__(self, state: LockState) -> None:
+        self.state = state
         self._open: dict[int, _Open] = {}
         self.responders: dict[str, Responder] = {}
 
@@ -57,17 +55,17 @@ class Questions:
     def _begin(
         self, make_item: Callable[[int], Ask | ListWaits], result: Any, timeout_s: float
     ) -> Promise[Any]:
-        table = self._table
-        with table.mutex:
-            number = table.queues.next_number()
-            table.backend.call_later(timeout_s, partial(self._end, number))
+        state = self.state
+        with state.mutex:
+            number = state.queues.next_number()
+            state.backend.call_later(timeout_s, partial(self._end, number))
             question = self._open[number] = _Open(make_item(number), result)
-            table.queues.outbox.append(question.item)
-        table.wake()
+            state.queues.outbox.append(question.item)
+        state.wake()
         return question.done
 
     def _end(self, number: int) -> None:
-        with self._table.mutex:
+        with self.state.mutex:
             question = self._open.pop(number, None)
         if question is not None:
             question.done.set_result(question.result)
@@ -81,7 +79,7 @@ class Questions:
         """Send the open questions in a new session. The caller holds the mutex."""
         for each in self._open.values():
             each.awaited = None
-            self._table.queues.outbox.append(each.item)
+            self.state.queues.outbox.append(each.item)
 
     def on_item(self, item: object) -> None:
         """Handle an item from the manager."""
@@ -110,7 +108,7 @@ class Questions:
                 self._end(number)
 
     def _answer(self, question: Question, body: bytes | None) -> None:
-        with self._table.mutex:
-            self._table.queues.outbox.append(Answer(question.number, question.client, body))
+        with self.state.mutex:
+            self.state.queues.outbox.append(Answer(question.number, question.client, body))
         with suppress(ClosedError):
-            self._table.wake()
+            self.state.wake()

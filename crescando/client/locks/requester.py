@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass
-from typing import Any
-
-from msgspec import Struct
 
 from crescando._clock import time
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.implicit import ImplicitLocks, LateExamination
-from crescando.client.locks.table import LockTable, Waiter
+from crescando.client.locks.implicit import LateExamination
+from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
+from crescando.client.locks.table import LockTable
 from crescando.engine import guard
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.delegate import Trial
@@ -21,7 +18,6 @@ from crescando.locking.modes import LockMode, LockStrength
 from crescando.locking.queues import (
     NEW_OBJECTS,
     Courtesy,
-    Holder,
     LoggedWait,
     Name,
     NameWait,
@@ -32,8 +28,6 @@ from crescando.locking.queues import (
 from crescando.memory.row_memory import LOCKS_PER_CLAIM, claim_locks
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
-
-Values = tuple[Any, ...]
 
 ATTEMPT_MAX = 2048
 """The names in one request to the manager, whose router serves nothing else meanwhile."""
@@ -67,20 +61,7 @@ class LockSettings:
     active_s: float = 0.0
 
 
-class LockedRow(Struct, frozen=True):
-    """What the holder of a lock knows of its row, so that the next holder need not read it."""
-
-    layout: object
-    """The `transactions.layout.TableLayout` of the row."""
-    found: Values | None
-    """The row as the holder found it, or None if it did not exist."""
-    written: Mapping[Values, Values | None]
-    """A live view of the rows that the holder has written in the table, by key."""
-    position: int
-    """The position at which `found` was read."""
-
-
-class Requester(Holder):
+class Requester(ClientHolder):
     """A holder that takes locks and waits for them.
 
     The methods that return no steps never ask the manager. For a lock that the client cannot grant, the
@@ -90,8 +71,6 @@ class Requester(Holder):
     ----------
     error : ConflictError or None
         Why it has lost its locks.
-    thread : int
-        The thread that began the transaction.
     """
 
     _is_cancelled = _is_closed = False
@@ -101,9 +80,8 @@ class Requester(Holder):
     def __init__(self, table: LockTable, settings: LockSettings, party: Party) -> None:
         super().__init__(party)
         self.table, self._queues, self._settings = table, table.queues, settings
-        self.thread = threading.get_ident()
+        self.questions = table.questions
         self.error: ConflictError | None = None
-        self.active_s = time.monotonic()
         self._n_requests = 0
 
     # What others have locked.
@@ -204,7 +182,7 @@ class Requester(Holder):
                     continue
                 if is_final and reply.others and len(taken) < n_wanted:
                     is_final, earlier = False, taken
-                    yield self.table.questions.ask("", b"", reply.others, RELEASE_S)
+                    yield self.questions.ask("", b"", reply.others, RELEASE_S)
                     continue
             if examination is not None and earlier:
                 examination.release(list(set(earlier).difference(names[each] for each in indexes)))
@@ -311,7 +289,7 @@ class Requester(Holder):
                 if not (is_final and reply.others):
                     return False
                 is_final = False
-                yield self.table.questions.ask("", b"", reply.others, RELEASE_S)
+                yield self.questions.ask("", b"", reply.others, RELEASE_S)
 
     def lock_table(self, table: int, mode: LockMode, *, is_courteous: bool = False) -> Steps[bool]:
         """Lock a table, and return whether that may have needed a wait. See `Courtesy` for the option."""

@@ -10,23 +10,23 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import Any, cast
 
 from crescando._clock import time
 from crescando._signals import has_interrupted
-from crescando._threads import Future, is_main_thread, new_mutex
-from crescando.client.futures.promise import Promise, fail
+from crescando._threads import Future
+from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
+from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
 from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotAvailableError
-from crescando.locking.delegate import Events, LockDelegate, Trial
+from crescando.locking.delegate import Events, Trial
 from crescando.locking.messages import (
     Granted,
     LockReplies,
@@ -39,12 +39,6 @@ from crescando.locking.modes import LockMode
 from crescando.locking.queues import ADVISORY, Holder, LoggedWait, Party, Wait
 from crescando.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
-from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.client.locks.implicit import ImplicitLocks
-    from crescando.client.locks.locker import Locker
-    from crescando.client.locks.requester import LockedRow
 
 TICK_S = 0.05
 """How often waits are checked for a timeout or an idle holder."""
@@ -56,35 +50,6 @@ TABLES_MAX = 4096
 """The tables of which the manager's replies are remembered."""
 
 LOST = "the transaction has lost its locks while its client was disconnected; run it again"
-
-
-class LockLink(Protocol):
-    """The members of a backend that its locks use. `Backend` documents those that it shares."""
-
-    @property
-    def last_number(self) -> int: ...
-
-    @property
-    def reaches_leader(self) -> bool:
-        """Whether a message to the manager can be sent now."""
-
-    def is_in_flight(self, number: int) -> bool: ...
-
-    def after_writes(self, number: int, callback: Callable[[], None]) -> None:
-        """Call a function once the writes up to an operation's number have their places in the log."""
-
-    def flush_locks(self) -> None:
-        """Have the client core send the outbox, after beginning a session if it has none."""
-
-    def hand_over(self, work: Callable[[], object]) -> None: ...
-
-    def call_later(self, seconds: float, callback: Callable[[], Any]) -> None: ...
-
-    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]: ...
-
-    def responding_storages(self) -> list[ProcessId]: ...
-
-    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]: ...
 
 
 def lock_timeout() -> LockNotAvailableError:
@@ -101,31 +66,7 @@ def _deadlock(*, is_lasting: bool) -> DeadlockError:
     return kind("deadlock detected; the transaction was rolled back, so run it again")
 
 
-@dataclass(slots=True, eq=False)
-class Waiter:
-    """The `context` of a request.
-
-    Attributes
-    ----------
-    borrows : bool
-        Whether a committing holder may lend it the row.
-    row : LockedRow or None
-        The row that the previous holder has committed or lent.
-    reply : Granted or None
-        The manager's, if that has decided the request.
-    table : TableSchema or None
-        The one whose lock in the Config it waits for.
-    """
-
-    done: Promise[None] = field(default_factory=Promise)
-    end_s: float | None = None
-    borrows: bool = False
-    row: LockedRow | None = None
-    reply: Granted | None = None
-    table: TableSchema | None = None
-
-
-class LockTable:
+class LockTable(LockState):
     """The locks of the sessions that share a backend. It is thread-safe.
 
     Attributes
@@ -134,8 +75,6 @@ class LockTable:
         The transactions that hold locks and have not begun to commit.
     unlocked_writes : dict
         By table, the number of the last operation that was sent without locks.
-    logging : dict
-        The holders that can have locks in the Config, each with a live view of those tables' ids.
     replies : dict
         By table, the manager's latest reply to a request for names.
     on_lost : callable
@@ -143,14 +82,12 @@ class LockTable:
     """
 
     def __init__(self, backend: LockLink) -> None:
-        self.backend, self.mutex, self.queues = backend, new_mutex(), LockDelegate()
-        self.queues.owner_of, self.queues.written_tables = self.owner_of, self._written_tables
+        super().__init__(backend)
+        self.queues.written_tables = self._written_tables
         self.questions = Questions(self)
-        self.listing = Listing(self)
-        self.writers: dict[Locker, None] = {}
+        self.listing = Listing(self.questions)
+        self.writers: dict[ClientHolder, None] = {}
         self.unlocked_writes: dict[int, int] = {}
-        self.implicit: dict[int, ImplicitLocks] = {}
-        self.logging: dict[Holder, Container[int]] = {}
         self.replies: dict[int, Granted] = {}
         self._wanted_tables: set[int] = set()
         """The tables for whose lock in the Config others have waited."""
@@ -160,7 +97,7 @@ class LockTable:
         self._refused_until_s: dict[int, float] = {}
         self._is_ticking = self._is_probing = False
         self._reported_s = 0.0
-        answer_for_locks(self)
+        answer_for_locks(self.questions)
 
     @staticmethod
     def of(session: Any) -> LockTable:
@@ -238,7 +175,9 @@ class LockTable:
         if not isinstance(request, Trial):
             if own := queues.own_blockers(request):
                 raise _deadlock(is_lasting=any(each.is_lasting for each in own))
-            if any(has_interrupted(cast("Locker", each).thread) for each in queues.holders_for(request)):
+            if any(
+                has_interrupted(cast("ClientHolder", each).thread) for each in queues.holders_for(request)
+            ):
                 raise LockNotAvailableError(
                     "a signal handler cannot wait for a lock of the code that it has interrupted; "
                     "run the statement after the handler has returned"
@@ -268,16 +207,12 @@ class LockTable:
 
     def watch(self, table: TableSchema, timeout_s: float) -> LoggedWait:
         """Begin a wait for a change of a table's lock in the Config, for a caller that holds no locks."""
-        wait = LoggedWait(Holder(Party()), TableState.of(table), since_s=time.monotonic())
+        wait = LoggedWait(ClientHolder(Party()), TableState.of(table), since_s=time.monotonic())
         wait.context = Waiter(table=table)
         with self.mutex:
             self.begin(wait, timeout_s)
         self.wake()
         return wait
-
-    def owner_of(self, table: int) -> Holder | None:
-        """Return the holder whose transaction has locked a table in the Config."""
-        return next((holder for holder, tables in self.logging.items() if table in tables), None)
 
     def take_wanted(self, table: TableSchema) -> int | None:
         """Before locking a table in the Config, return its id at the last time if others then had to wait."""
@@ -314,32 +249,6 @@ class LockTable:
         """Return the waits of every kind."""
         with self.mutex:
             return self.queues.all_waits()
-
-    def wake(self) -> None:
-        """Send the outbox, and resume the waiters that have their locks."""
-        if self.queues.outbox:
-            self.backend.flush_locks()
-        if self.queues.granted:
-            self.uninterrupted(self._wake)
-
-    def uninterrupted(self, work: Callable[[], None]) -> None:
-        """Call `work` where no signal handler runs. Calling it twice must be harmless."""
-        if is_main_thread():
-            self.backend.hand_over(work)
-        else:
-            work()
-
-    def _wake(self) -> None:
-        now_s = time.monotonic()
-        with self.mutex:
-            granted, self.queues.granted = self.queues.granted, {}
-            for each in granted:
-                cast("Locker", each.holder).active_s = now_s
-                if each.holder.wait is each:  # The grant was interrupted.
-                    self.queues.dequeue(each)
-        for each in granted:
-            if not each.context.done.done():
-                each.context.done.set_result(None)
 
     def _tick(self) -> None:
         now_s, queues = time.monotonic(), self.queues
@@ -427,8 +336,7 @@ class LockTable:
             number = self.unlocked_writes.get(space.table, 0)
             self.backend.after_writes(number, partial(self._surrender, space))
         for holder in events.lost:
-            if holder.held or holder.tables:  # Any other loses nothing, and its request is repeated.
-                cast("Locker", holder).lose(ConflictError(LOST))
+            cast("ClientHolder", holder).lose(ConflictError(LOST))
         if events.lost:
             self.on_lost()
         for wait, is_lasting in events.victims.items():
@@ -460,13 +368,13 @@ class LockTable:
 
 def _weak_trial(space: Space) -> Trial:
     """Return a request for no lock, after which the manager delegates a space if it can."""
-    holder = Holder(Party())
+    holder = ClientHolder(Party())
     holder.is_weak = True
     return Trial(
         holder, space.table, [], mode=LockMode.ROW_EXCLUSIVE if space.is_relation else None, n_wanted=0
     )
 
 
-def _expiring(holders: Iterable[Holder], now_s: float) -> list[Locker]:
+def _expiring(holders: Iterable[Holder], now_s: float) -> list[ClientHolder]:
     """Abort the idle ones among some holders, and return them. The caller holds the mutex."""
-    return [each for each in cast("dict[Locker, None]", dict.fromkeys(holders)) if each.expire(now_s)]
+    return [each for each in cast("dict[ClientHolder, None]", dict.fromkeys(holders)) if each.expire(now_s)]

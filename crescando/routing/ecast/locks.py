@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Any
 
-from crescando.locking.manager import LockManager
+from crescando.locking.lock_manager import LockManager
 from crescando.locking.messages import NamedKey
 from crescando.process import Output
 from crescando.routing.base import Config

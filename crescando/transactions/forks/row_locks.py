@@ -19,8 +19,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in
-from crescando.client.locks.foreign import Coverage, local_locks, locks_of_others
+from crescando.client.locks.foreign import local_locks, locks_of_others
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.state import Coverage
 from crescando.client.locks.table import LockTable
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import column_of

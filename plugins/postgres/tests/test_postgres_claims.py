@@ -35,19 +35,11 @@ def connect(server):
 
 def claim(connection, choice):
     """Commit the claim of one job, and return its id."""
-    for _ in range(200):
-        with suppress(psycopg.errors.SerializationFailure):
-            with connection.transaction():
-                rows = connection.execute(CLAIM.format(choice)).fetchall()
-                for row in rows:
-                    connection.execute("INSERT INTO receipts VALUES (%s)", row)
-                    connection.execute(
-                        "UPDATE tally SET total = total + n_claims FROM jobs WHERE jobs.id = %s", row
-                    )
-            # Another server can change the locked row, which only the commit must report.
-            [(job,)] = rows
-            return job
-    pytest.fail("the claim conflicted in every attempt")
+    with connection.transaction():
+        [(job,)] = connection.execute(CLAIM.format(choice)).fetchall()
+        connection.execute("INSERT INTO receipts VALUES (%s)", [job])
+        connection.execute("UPDATE tally SET total = total + n_claims FROM jobs WHERE jobs.id = %s", [job])
+    return job
 
 
 def claimed_jobs(connection):
@@ -83,14 +75,13 @@ def test_sessions_of_two_servers_claim_different_jobs(servers):
         assert claimed_jobs(connection) == jobs
 
 
-def test_a_lock_fails_its_commit_if_another_server_changes_the_row(servers):
+def test_another_server_skips_the_row_that_a_subquery_has_locked(servers):
     correlated = "SELECT (SELECT n_claims FROM jobs WHERE id = total + 1 FOR SHARE) FROM tally"
     with connect(servers[0]) as holder, connect(servers[1]) as other:
-        for query in ("TABLE next_job", correlated):
+        for query, expected in (correlated, 2), ("TABLE next_job", 3):
             holder.execute(f"BEGIN; {query}")
-            claim(other, CHOICES[0])
-            with pytest.raises(psycopg.errors.SerializationFailure):
-                holder.execute("COMMIT")
+            assert claim(other, CHOICES[0]) == expected
+            holder.execute("COMMIT")
 
 
 @full_only

@@ -12,7 +12,7 @@ from math import inf
 
 import msgspec
 
-from crescando.locking.manager import LockManager
+from crescando.locking.lock_manager import LockManager
 from crescando.locking.messages import LockReplies, LockReport, LockRequests, NamedKey
 from crescando.schema import TableSchema
 from crescando.testing.simulation.lock_protocol.model import LockModel

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from hashlib import blake2b
 
-from crescando.locking.manager import GIVE_UP_S, LockManager
+from crescando.locking.lock_manager import GIVE_UP_S, LockManager
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.lock_protocol.client import LockClient

@@ -46,6 +46,7 @@ from crescando.locking.messages import (
     Question,
     Rejected,
     Release,
+    Restate,
     Right,
     Space,
     Surrender,
@@ -175,6 +176,8 @@ class LockManager:
                 holder, since_s = session.holder_of(item.owner), now_s - item.waited_s
                 self.queues.enqueue(LoggedWait(holder, item.lock, since_s=since_s, number=item.number))
                 self._has_logged_change = True
+            case Restate():
+                self._on_hold(session, item.hold, now_s, is_wanted=True)
             case Surrender():
                 self._on_surrender(session, item, now_s)
             case Keep():
@@ -309,7 +312,7 @@ class LockManager:
 
     # Locks.
 
-    def _on_hold(self, session: Session, hold: Hold, now_s: float) -> None:
+    def _on_hold(self, session: Session, hold: Hold, now_s: float, *, is_wanted: bool = False) -> None:
         holder, self.wake_at_s = session.holder_of(hold.owner), -inf
         for lock in hold.locks:
             space, is_weak_lock = lock.space, is_weak(lock, holder.is_weak)
@@ -318,7 +321,7 @@ class LockManager:
                 state.note_use(session, now_s, is_weak=is_weak_lock)
                 state.users[holder] = state.users.get(holder, False) or not is_weak_lock
                 holder.spaces[space] = self._unsettled[space] = None
-                self.queues.add(holder, lock)
+                self.queues.add(holder, lock, is_wanted=is_wanted)
 
     def _on_release(self, session: Session, item: Release) -> None:
         if (holder := session.holders.get(item.holder)) is None:

@@ -1,0 +1,191 @@
+"""The state that all locks of one client share, and the types that its parts pass to each other."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Protocol, cast
+
+from msgspec import Struct
+
+from crescando._clock import time
+from crescando._threads import Future, is_main_thread, new_mutex
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ConflictError
+from crescando.locking.delegate import LockDelegate
+from crescando.locking.messages import Granted
+from crescando.locking.modes import LockStrength
+from crescando.locking.queues import Holder, Name, Party
+from crescando.schema import TableSchema
+from crescando.types import ProcessId
+
+Values = tuple[Any, ...]
+
+Coverage = dict[Name, tuple[LockStrength, bool]]
+"""The strength of the implicit lock on some names, and whether its holder now has that explicitly."""
+
+
+class LockLink(Protocol):
+    """The members of a backend that its locks use. `Backend` documents those that it shares."""
+
+    @property
+    def last_number(self) -> int: ...
+
+    @property
+    def process(self) -> ProcessId | None: ...
+
+    @property
+    def reaches_leader(self) -> bool:
+        """Whether a message to the manager can be sent now."""
+
+    def is_in_flight(self, number: int) -> bool: ...
+
+    def after_writes(self, number: int, callback: Callable[[], None]) -> None:
+        """Call a function once the writes up to an operation's number have their places in the log."""
+
+    def flush_locks(self) -> None:
+        """Have the client core send the outbox, after beginning a session if it has none."""
+
+    def hand_over(self, work: Callable[[], object]) -> None: ...
+
+    def call_later(self, seconds: float, callback: Callable[[], Any]) -> None: ...
+
+    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]: ...
+
+    def responding_storages(self) -> list[ProcessId]: ...
+
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]: ...
+
+
+class ClientHolder(Holder):
+    """A holder in this client. The base class belongs to no transaction, and only waits.
+
+    Attributes
+    ----------
+    thread : int
+        The thread that has created it.
+    active_s : float
+        When it has last run a statement or ended a wait.
+    written : dict
+        By table, a live view of the primary keys that its transaction has written.
+    """
+
+    def __init__(self, party: Party) -> None:
+        super().__init__(party)
+        self.thread, self.active_s = threading.get_ident(), time.monotonic()
+        self.written: dict[int, Collection[Values]] = {}
+
+    def expire(self, now_s: float) -> bool:
+        """Abort its transaction if that has been idle for too long. The caller holds the mutex."""
+        return False
+
+    def lose(self, error: ConflictError) -> None:
+        """Abort its transaction, because other clients have received some of its locks."""
+
+    def close(self) -> None:
+        """Release its locks."""
+
+
+class LockedRow(Struct, frozen=True):
+    """What the holder of a lock knows of its row, so that the next holder need not read it."""
+
+    layout: object
+    """The `transactions.layout.TableLayout` of the row."""
+    found: Values | None
+    """The row as the holder found it, or None if it did not exist."""
+    written: Mapping[Values, Values | None]
+    """A live view of the rows that the holder has written in the table, by key."""
+    position: int
+    """The position at which `found` was read."""
+
+
+@dataclass(slots=True, eq=False)
+class Waiter:
+    """The `context` of a request.
+
+    Attributes
+    ----------
+    borrows : bool
+        Whether a committing holder may lend it the row.
+    row : LockedRow or None
+        The row that the previous holder has committed or lent.
+    reply : Granted or None
+        The manager's, if that has decided the request.
+    table : TableSchema or None
+        The one whose lock in the Config it waits for.
+    """
+
+    done: Promise[None] = field(default_factory=Promise)
+    end_s: float | None = None
+    borrows: bool = False
+    row: LockedRow | None = None
+    reply: Granted | None = None
+    table: TableSchema | None = None
+
+
+class ImplicitLocks(Protocol):
+    """The implicit locks of a `holder` in one table; see `transactions.forks.row_locks`.
+
+    While its client grants the table's locks, another transaction can lock only the `examined` names.
+    """
+
+    examined: set[Name]
+
+    @property
+    def holder(self) -> ClientHolder: ...
+
+    def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
+        """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`."""
+
+    def spawn(self, steps: Steps[None]) -> None:
+        """Run steps outside the store's thread."""
+
+
+class LockState:
+    """The `queues` of one client, and the `mutex` that guards them.
+
+    Attributes
+    ----------
+    implicit : dict
+        By table, the implicit locks of one of its transactions.
+    logging : dict
+        The holders that can have locks in the Config, each with a live view of those tables' ids.
+    """
+
+    def __init__(self, backend: LockLink) -> None:
+        self.backend, self.mutex, self.queues = backend, new_mutex(), LockDelegate()
+        self.implicit: dict[int, ImplicitLocks] = {}
+        self.logging: dict[Holder, Container[int]] = {}
+        self.queues.owner_of = self.owner_of
+
+    def owner_of(self, table: int) -> Holder | None:
+        """Return the holder whose transaction has locked a table in the Config."""
+        return next((holder for holder, tables in self.logging.items() if table in tables), None)
+
+    def wake(self) -> None:
+        """Send the outbox, and resume the waiters that have their locks."""
+        if self.queues.outbox:
+            self.backend.flush_locks()
+        if self.queues.granted:
+            self.uninterrupted(self._wake)
+
+    def uninterrupted(self, work: Callable[[], None]) -> None:
+        """Call `work` where no signal handler runs. Calling it twice must be harmless."""
+        if is_main_thread():
+            self.backend.hand_over(work)
+        else:
+            work()
+
+    def _wake(self) -> None:
+        now_s = time.monotonic()
+        with self.mutex:
+            granted, self.queues.granted = self.queues.granted, {}
+            for each in granted:
+                cast("ClientHolder", each.holder).active_s = now_s
+                if each.holder.wait is each:  # The grant was interrupted.
+                    self.queues.dequeue(each)
+        for each in granted:
+            if not each.context.done.done():
+                each.context.done.set_result(None)
