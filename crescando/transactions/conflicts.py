@@ -101,6 +101,9 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     probes = {
         at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.declared_key
     }
+    if not has_update(writes):  # The primary key comes first, as in every other write.
+        for at in (each for each in range(len(keys)) if each not in probes):
+            yield from overlay.claim_absent(wanted[at])
     # DO UPDATE locks the existing rows, even those that its condition skips.
     lock = overlay.lock_rows_with if has_update(writes) else overlay.lock
     for at, probe in probes.items():
@@ -110,8 +113,7 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     for at, values in enumerate(wanted):
         if at not in probes and has_update(writes):
             yield from overlay.lock_rows(values, LockStrength.NO_KEY_UPDATE)
-        if at not in probes:
-            yield from overlay.claim(values) if has_update(writes) else overlay.claim_absent(values)
+            yield from overlay.claim(values)
         found = yield from probes[at].counts(values) if at in probes else _existing(overlay, values)
         taken.update((at, each) for each in found)
     remaining = []

@@ -667,6 +667,11 @@ class TransactionDispatcher(Dispatcher):
         self.check_usable()
         return self._enqueue(steps, False)
 
+    def weaken_locks(self) -> None:
+        """Let its row locks pass those of other clients' single writes; see `Holder.is_weak`."""
+        if self._locker is not None:
+            self._locker.is_weak = True
+
     def write_steps(
         self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool, is_partial: bool
     ) -> Steps[list[WriteOutcome]]:
@@ -676,8 +681,6 @@ class TransactionDispatcher(Dispatcher):
         in its identity columns have been generated. See also `Overlay.is_partial`.
         """
         self.has_written, self._work.may_fork = True, False
-        if self._locker is not None:
-            self._locker.is_weak = True
         if is_partial:
             overlay = self._work.overlay_for(parts[0][0])
             overlay.is_partial = bool(overlay.layout.key_indices)

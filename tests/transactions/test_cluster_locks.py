@@ -12,6 +12,7 @@ from crescando.errors import ConflictError, DeadlockError, LockNotAvailableError
 from crescando.locking import delegation
 from crescando.roles.storage import lock_history
 from crescando.routing.control import Leave
+from crescando.transactions.dispatcher import TransactionDispatcher
 from tests.nodes.clusters import until
 
 LOCK = "SELECT n FROM {} WHERE id = {} FOR UPDATE"
@@ -175,6 +176,38 @@ def test_single_writes_of_two_clients_need_no_locks_until_a_transaction_takes_on
         running = blocked(pool, pair[1], pair[1], "UPDATE a SET n = n + 1 WHERE id = 1 RETURNING n")
         transaction.sql("UPDATE a SET n = ? WHERE id = 1", (10 * n,))
     assert running.result(30).rows() == [(241,)]
+
+
+def test_a_single_write_excludes_those_of_other_clients_after_a_conflict(pair, pool, monkeypatch):
+    first, second = pair
+    first.sql("CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
+    first.sql("INSERT INTO u VALUES (1, 1, 0), (2, 2, 0)")
+    second.tables()
+    first.locking.is_default = second.locking.is_default = True
+    commit, interfering = TransactionDispatcher.commit_steps, []
+
+    def commit_after_a_write(transaction):
+        if transaction.root is first._dispatcher:
+            write = second.sql_nowait("UPDATE u SET n = n + 1 WHERE id = 1")
+            interfering.append(write)
+            until(lambda: write.done() or locks_of(second).all_waits(), "the write ends or waits")
+        return commit(transaction)
+
+    monkeypatch.setattr(TransactionDispatcher, "commit_steps", commit_after_a_write)
+    first.sql("UPDATE u SET code = code + 10, n = n + 10")
+    assert [each.result().affected for each in interfering] == [1, 1]
+    assert first.sql("SELECT code, n FROM u ORDER BY id").rows() == [(11, 12), (12, 10)]
+
+
+def test_do_nothing_holds_no_unique_value_while_it_waits_for_a_row(pair, pool):
+    pair[0].sql("CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
+    pair[0].sql("INSERT INTO u VALUES (1, 1, 0)")
+    deleting, inserting = (each.begin(locks=True) for each in pair)
+    deleting.sql("UPDATE u SET n = 1 WHERE id = 1")
+    running = blocked(pool, pair[1], inserting, "INSERT INTO u VALUES (1, 1, 2) ON CONFLICT DO NOTHING")
+    deleting.sql("DELETE FROM u WHERE id = 1")
+    deleting.commit()
+    assert running.result(30).affected == 1
 
 
 def test_a_deadlock_through_the_local_waits_of_two_clients_ends_its_last_wait(pair, pool):

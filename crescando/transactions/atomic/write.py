@@ -184,7 +184,7 @@ class AtomicWrite:
         is_estimated: bool = False,
     ) -> None:
         self._is_estimated = is_estimated
-        self._is_starved = self._has_met_fence = self._has_waited = False
+        self._is_starved = self._has_met_fence = self._has_waited = self._has_conflicted = False
         self._may_fork = True
         self.pending = pending
         self.sent: Pending | None = None
@@ -504,7 +504,7 @@ class AtomicWrite:
             except LastingDeadlockError:
                 raise
             except (ConflictError, ReadLostError) as error:
-                reason = str(error)
+                reason, self._has_conflicted = str(error), True
                 self._has_met_fence |= reason != CONFLICT_MESSAGE and bool(self._fenced)
                 self._is_starved = reason == CONFLICT_MESSAGE and is_starved(
                     dispatcher, self._request.shape.table, start_s, n_failures + 1
@@ -762,6 +762,8 @@ class AtomicWrite:
 
         transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
         self._transaction = transaction
+        if not (self._has_conflicted or self._is_load):  # Otherwise other clients could starve it.
+            transaction.weaken_locks()
         try:
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
