@@ -54,6 +54,11 @@ def is_starved(home: Dispatcher, table_id: int, start_s: float, n_conflicts: int
     return is_overdue and table_id in home.backend.long_tables
 
 
+def statement_mode(home: Dispatcher) -> Mode:
+    """Return the mode of a write's own transaction. With row locks it waits, so others cannot starve it."""
+    return Mode("read committed") if home.locking.is_default else DEFAULT_MODE
+
+
 class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 

@@ -199,6 +199,21 @@ def test_a_single_write_excludes_those_of_other_clients_after_a_conflict(pair, p
     assert first.sql("SELECT code, n FROM u ORDER BY id").rows() == [(11, 12), (12, 10)]
 
 
+def test_a_joined_write_with_locks_is_not_starved_by_writes_to_what_it_reads(pair, monkeypatch):
+    first, second = pair
+    first.locking.is_default = True
+    commit = TransactionDispatcher.commit_steps
+
+    def commit_after_a_write(transaction):
+        if transaction.root is first._dispatcher:
+            second.sql("UPDATE b SET n = n + 1")
+        return commit(transaction)
+
+    monkeypatch.setattr(TransactionDispatcher, "commit_steps", commit_after_a_write)
+    assert first.sql("UPDATE a SET n = b.n + 10 FROM b WHERE a.id = b.id", timeout_s=10).affected == 3
+    assert first.sql("SELECT a.n, b.n FROM a JOIN b USING (id)").rows() == [(10, 1)] * 3
+
+
 def test_do_nothing_holds_no_unique_value_while_it_waits_for_a_row(pair, pool):
     pair[0].sql("CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
     pair[0].sql("INSERT INTO u VALUES (1, 1, 0)")

@@ -57,7 +57,7 @@ from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.infallible import is_total
 from crescando.transactions.overlay import CHANGED_MAX
-from crescando.transactions.retry import is_starved, retrying
+from crescando.transactions.retry import is_starved, retrying, statement_mode
 from crescando.transactions.versions import has_same_definition
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
@@ -248,7 +248,8 @@ class WritePlan(RequestPlan):
 
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""
-        return retrying(run.dispatcher, partial(self._attempt, run, self._execution(params)), run.left_s)
+        attempt = partial(self._attempt, run, self._execution(params))
+        return retrying(run.dispatcher, attempt, run.left_s, statement_mode(run.dispatcher))
 
     def run_small(
         self, run: StatementRun, execute: Callable[[Self, int], WriteResult], n_rows_max: int
@@ -294,7 +295,7 @@ class WritePlan(RequestPlan):
             run.track(dispatcher)
             return result
 
-        return retrying(home, attempt, run.left_s)
+        return retrying(home, attempt, run.left_s, statement_mode(home))
 
     def _attempt(self, run: StatementRun, execution: _Execution, dispatcher: Dispatcher) -> WriteResult:
         """Write in a transaction, and compute the RETURNING list."""
