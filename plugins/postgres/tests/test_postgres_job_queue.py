@@ -57,6 +57,7 @@ class Queue:
 
 def leader_of(site):
     with site.connect() as store:
+        store.sql("SELECT count(*) FROM jobs")  # A client learns the leader when it joins.
         return site.running.nodes[store._dispatcher.backend.core.multicast.lead.node]
 
 
