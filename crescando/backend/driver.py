@@ -434,8 +434,6 @@ class ClientDriver:
 
     def _pump_for(self, core: Client) -> Pump:
         core.writes.sessions_of = self._sessions_of
-        if self._uses_manager:
-            core.locks = LockSession(self.locks)
         after_turn = partial(self._after_turn, core)
         return Pump(
             core, self._transport, self._loop.scheduler, after_turn=after_turn, stopped=self._on_stopped

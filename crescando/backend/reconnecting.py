@@ -39,6 +39,7 @@ from crescando.protocol.commits import decode_certificate
 from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.core import CANCELLED_UNSENT
 from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.lock_session import LockSession
 from crescando.roles.client.tracking.records import Completion, TokenBatch
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
@@ -347,6 +348,8 @@ class ReconnectingBackend(LoopBackend):
         self._absences, self._is_successor = 0, True
         successor = self._make_core()
         successor.suspicions.transfer_s = core.suspicions.transfer_s
+        if self._uses_manager:
+            successor.locks = LockSession(self.locks)
         self.core = successor
         self.locks.on_rejoined()
         self._pump = self._pump_for(self.core)

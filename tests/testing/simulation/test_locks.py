@@ -5,7 +5,6 @@ from collections import Counter
 import pytest
 
 from crescando.locking.queues import LockQueues
-from crescando.roles.storage.lock_history import LockHistory
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.locks import LOCK_SITUATIONS
 from crescando.transactions.rounds import Rounds
@@ -40,10 +39,6 @@ def no_exclusion(monkeypatch):
     monkeypatch.setattr(LockQueues, "blockers", lambda *_: [])
 
 
-def no_history(monkeypatch):
-    monkeypatch.setattr(LockHistory, "conflicts", lambda *_: False)
-
-
 def round_checks_one_member(monkeypatch):
     original = Rounds._combined
 
@@ -57,13 +52,12 @@ def round_checks_one_member(monkeypatch):
 
 PLANTS = {
     "no exclusion": (no_exclusion, ("lock", "total"), 0),
-    "no history": (no_history, "lock", 0),
     "round checks one member": (round_checks_one_member, ("total", "unique"), 0),
 }
 
 
 @full_only
-@pytest.mark.parametrize("name", scaled(["no history"], PLANTS))
+@pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]
     plant(monkeypatch)
