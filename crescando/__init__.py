@@ -97,7 +97,7 @@ if TYPE_CHECKING:
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
     from crescando.session.store import Session, Store
-    from crescando.transactions.advisory import AdvisoryLocks
+    from crescando.transactions.locks.advisory import AdvisoryLocks
 
 __version__ = "0.8.0.dev0"
 
@@ -196,7 +196,7 @@ _EXPORTS = {
     "session.interactive": "SerializableTransaction",
     "session.pinned_snapshot": "Pinned",
     "session.store": "Session Store",
-    "transactions.advisory": "AdvisoryLocks",
+    "transactions.locks.advisory": "AdvisoryLocks",
 }
 """The public names by module. They load on first use, because every pytest run imports this package."""
 

@@ -18,7 +18,7 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.query.dialects import NATIVE
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.parser import quote_name
-from crescando.transactions.overlay import KeylessOverlay, Overlay
+from crescando.transactions.buffer.overlay import KeylessOverlay, Overlay
 
 TABLE = COUNTER_TABLE
 

@@ -17,7 +17,7 @@ from crescando.mirror.state import state_of
 from crescando.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.session.store import Session
-from crescando.transactions.layout import condition, conjunction, layout_of
+from crescando.transactions.buffer.layout import condition, conjunction, layout_of
 from crescando.types import FULL_RING
 
 PART_ROWS = 1 << 21

@@ -28,7 +28,7 @@ from crescando.mirror.writes import Convert, Writes
 from crescando.schema import TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.printer import printed
-from crescando.transactions.guarded import fork_write, guarded_write
+from crescando.transactions.atomic.guarded import fork_write, guarded_write
 from crescando.transactions.sender import Sender
 
 

@@ -14,7 +14,7 @@ from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.layout import condition, layout_of
+from crescando.transactions.buffer.layout import condition, layout_of
 from crescando.types import FULL_RING
 
 

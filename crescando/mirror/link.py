@@ -19,10 +19,10 @@ from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, Refus
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.session.store import Session
-from crescando.transactions.commit import position_of
+from crescando.transactions.buffer.layout import Values
+from crescando.transactions.commit.certification import position_of
 from crescando.transactions.drafts.catalog import NEW
 from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.layout import Values
 from crescando.transactions.sender import Sender
 from crescando.types import HIDDEN
 

@@ -48,8 +48,8 @@ from crescando.mirror.writes import Convert, Writes, size_of
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session
-from crescando.transactions.commit import STEP_BYTES
-from crescando.transactions.guarded import fork_write
+from crescando.transactions.atomic.guarded import fork_write
+from crescando.transactions.commit.certification import STEP_BYTES
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 _LARGE_BYTES = 1 << 20

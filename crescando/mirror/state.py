@@ -32,8 +32,8 @@ from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
 from crescando.session.store import Session
-from crescando.transactions.guarded import Guard, guarded_write
-from crescando.transactions.layout import Values, layout_of
+from crescando.transactions.atomic.guarded import Guard, guarded_write
+from crescando.transactions.buffer.layout import Values, layout_of
 
 _KEY, _TIME_KEY = (0,), (1,)
 _COLUMNS = (

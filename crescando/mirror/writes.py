@@ -30,7 +30,7 @@ from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessCh
 from crescando.mirror.link import Link
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.transactions.layout import TableLayout, Values, condition, conjunction, layout_of
+from crescando.transactions.buffer.layout import TableLayout, Values, condition, conjunction, layout_of
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 

@@ -15,7 +15,7 @@ from crescando.sql.parser.control import ConstraintRef, Control
 from crescando.sql.search_path import SearchPath
 
 if TYPE_CHECKING:
-    from crescando.transactions.deferral import ConstraintName
+    from crescando.transactions.buffer.deferral import ConstraintName
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 

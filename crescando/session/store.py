@@ -73,8 +73,8 @@ if TYPE_CHECKING:
     from crescando.query.description import Description
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
-    from crescando.transactions.advisory import AdvisoryLocks
     from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.transactions.locks.advisory import AdvisoryLocks
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -249,7 +249,7 @@ class Session:
         ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
         False
         """
-        from crescando.transactions.advisory import AdvisoryLocks
+        from crescando.transactions.locks.advisory import AdvisoryLocks
 
         self._dispatcher.check_entry()
         return AdvisoryLocks(self._dispatcher)

@@ -1,10 +1,14 @@
-"""The client side of serializable transactions, which use optimistic concurrency control.
+"""The client side of transactions, and of the writes that need more than one request.
 
 A transaction records its reads and buffers its writes; the commit validates the reads and applies the
-writes at one log position. See ``docs/internals/transactions.md``.
+writes at one log position. See ``docs/internals/transactions.md`` and ``docs/internals/writes.md``.
 
-Reading order: mode, dispatcher, flights, workspace, runner, overlay, layout, sender, reads, limits,
-completion, ending, commit, read_point, savepoints, retry; then guarded, infallible, update_guards and
-blind_updates; for row locks, `crescando.client.locks`, lookups, effects, rounds, moves, locking_overlay,
-keyless_locking, locking_reads, row_statements and versions.
+`dispatcher` queues the statements (`flights`), `runner` executes them, and `workspace` has their state.
+`write_paths` chooses the route of each write:
+
+- `atomic` sends a request, which may have guards.
+- `buffer` evaluates a write in the client, and `commit` sends it.
+- `merging` stages a change in storage, which a transaction applies to its `forks`.
+
+`locks` decides who waits, and `drafts` holds uncommitted DDL.
 """

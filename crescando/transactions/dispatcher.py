@@ -45,21 +45,21 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions import write_paths
-from crescando.transactions.commit import leave_snapshot
-from crescando.transactions.completion import complete
-from crescando.transactions.enforcement import Enforcement
+from crescando.transactions.buffer.enforcement import Enforcement
+from crescando.transactions.buffer.layout import Values, layout_of
+from crescando.transactions.buffer.overlay import Overlay
+from crescando.transactions.buffer.read_point import Repeats
+from crescando.transactions.buffer.savepoints import Savepoints
+from crescando.transactions.commit.certification import leave_snapshot
+from crescando.transactions.commit.completion import complete
 from crescando.transactions.flights import TOO_LATE, QueuedStatement, StatementFlight, without_frames
 from crescando.transactions.interrupts import Finalizer
-from crescando.transactions.layout import Values, layout_of
-from crescando.transactions.locking_reads import StoredRow as StoredRow
-from crescando.transactions.locking_reads import lock_rows
+from crescando.transactions.locks.locking_reads import StoredRow as StoredRow
+from crescando.transactions.locks.locking_reads import lock_rows
+from crescando.transactions.locks.moves import Trails
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.mode import DEFAULT_MODE, Mode
-from crescando.transactions.moves import Trails
-from crescando.transactions.overlay import Overlay
-from crescando.transactions.read_point import Repeats
 from crescando.transactions.runner import RECOVERABLE, StatementRunner, has_identities
-from crescando.transactions.savepoints import Savepoints
-from crescando.transactions.table_locks import LockMode, TableLocks
 from crescando.transactions.workspace import Workspace
 
 if TYPE_CHECKING:

@@ -31,17 +31,17 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
-from crescando.transactions.commit import validate_read_only
-from crescando.transactions.conflicts import depends_on_rows, write_resolving
-from crescando.transactions.enforcement import Write
-from crescando.transactions.layout import layout_of
-from crescando.transactions.locking_overlay import LockingOverlay
-from crescando.transactions.locking_reads import read_locked
+from crescando.transactions.buffer.conflicts import depends_on_rows, write_resolving
+from crescando.transactions.buffer.enforcement import Write
+from crescando.transactions.buffer.layout import layout_of
+from crescando.transactions.buffer.locking_overlay import LockingOverlay
+from crescando.transactions.buffer.overlay import Mark, Overlay
+from crescando.transactions.buffer.read_point import Repeats
+from crescando.transactions.buffer.row_statements import ByKey, row_statement
+from crescando.transactions.commit.certification import validate_read_only
+from crescando.transactions.locks.locking_reads import read_locked
+from crescando.transactions.locks.table_locks import LockMode
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
-from crescando.transactions.overlay import Mark, Overlay
-from crescando.transactions.read_point import Repeats
-from crescando.transactions.row_statements import ByKey, row_statement
-from crescando.transactions.table_locks import LockMode
 from crescando.transactions.versions import bound_to, is_equivalent
 from crescando.transactions.workspace import Workspace, schema_conflict
 from crescando.transactions.write_paths import LargeWriteError

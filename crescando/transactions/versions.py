@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from crescando.catalog.pending import is_anticipated
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
-from crescando.transactions.layout import TableLayout
-from crescando.transactions.overlay import Overlay
+from crescando.transactions.buffer.layout import TableLayout
+from crescando.transactions.buffer.overlay import Overlay
 
 
 def is_equivalent(old: TableSchema, new: TableSchema | None) -> bool:

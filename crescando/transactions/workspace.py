@@ -30,22 +30,22 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
-from crescando.transactions.blind_updates import BlindUpdates
-from crescando.transactions.ending import Ending
-from crescando.transactions.enforcement import Enforcement
-from crescando.transactions.keyless_locking import KeylessLockingOverlay
-from crescando.transactions.layout import layout_of
-from crescando.transactions.locking_overlay import LockingOverlay
-from crescando.transactions.lookups import Lookup
+from crescando.transactions.buffer.blind_updates import BlindUpdates
+from crescando.transactions.buffer.enforcement import Enforcement
+from crescando.transactions.buffer.keyless_locking import KeylessLockingOverlay
+from crescando.transactions.buffer.layout import layout_of
+from crescando.transactions.buffer.locking_overlay import LockingOverlay
+from crescando.transactions.buffer.lookups import Lookup
+from crescando.transactions.buffer.overlay import KeyedOverlay, KeylessOverlay, Overlay
+from crescando.transactions.buffer.read_point import ReadPoint
+from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit.ending import Ending
+from crescando.transactions.commit.passage import passage_for
+from crescando.transactions.commit.rounds import Rounds
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.mode import Mode
-from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Overlay
-from crescando.transactions.passage import passage_for
-from crescando.transactions.read_point import ReadPoint
-from crescando.transactions.reads import ReadSet
-from crescando.transactions.rounds import Rounds
 from crescando.transactions.sender import Sender
-from crescando.transactions.table_locks import LockMode, TableLocks
 from crescando.transactions.versions import carry_over, is_equivalent
 
 if TYPE_CHECKING:

@@ -24,7 +24,8 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
-from crescando.transactions import fences, passage, write_paths
+from crescando.transactions import write_paths
+from crescando.transactions.commit import fences, passage
 from crescando.transactions.drafts.rows import FLUSHED_MAX
 from crescando.transactions.forks import idleness, row_locks
 from crescando.transactions.forks.statement import ForkedChange

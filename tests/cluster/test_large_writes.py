@@ -325,7 +325,7 @@ def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
 
 @pytest.mark.parametrize("is_patient", [True, False])
 def test_a_large_write_waits_for_row_locks_or_else_takes_its_own(commits, monkeypatch, is_patient):
-    monkeypatch.setattr("crescando.transactions.table_locks.PATIENCE_S", 120 if is_patient else 0.01)
+    monkeypatch.setattr("crescando.transactions.locks.table_locks.PATIENCE_S", 120 if is_patient else 0.01)
     with all_large(), crescando.open(dialect="postgres", timeout_s=120) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
         store.sql("INSERT INTO t VALUES (1, 1), (2, 1), (3, 1)")

@@ -25,10 +25,10 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
+from crescando.transactions.buffer.overlay import KeyedOverlay
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
 from crescando.transactions.merging.staging import StagingTable
-from crescando.transactions.overlay import KeyedOverlay
 from tests.branches import all_large
 from tests.cluster.test_large_writes import eventually
 from tests.scale import quick_cases

@@ -35,7 +35,7 @@ from crescando.errors import (
 from crescando.memory.pool import POOL
 from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
-from crescando.transactions import overlay
+from crescando.transactions.buffer import overlay
 from tests.tiny_pages import tiny_pages
 
 N, PAGE = 3_000, 100

@@ -17,7 +17,7 @@ from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import DataType as T
 from crescando.spec import ClusterSpec
-from crescando.transactions.infallible import is_total
+from crescando.transactions.atomic.infallible import is_total
 from tests.engine.workbench import apply, par
 from tests.sql.paths import BOTH_PATHS
 

@@ -34,8 +34,8 @@ from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
-from crescando.transactions.guarded import guarded_write
-from crescando.transactions.layout import TableLayout
+from crescando.transactions.atomic.guarded import guarded_write
+from crescando.transactions.buffer.layout import TableLayout
 from tests.mirror.source import INT, STRING, convert, create, stored, table
 from tests.scale import quick_cases, quick_cover, scaled
 

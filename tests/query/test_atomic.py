@@ -23,7 +23,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.roles.storage import certification
-from crescando.transactions import update_guards as updates
+from crescando.transactions.atomic import update_guards as updates
 from crescando.transactions.atomic import write
 from crescando.transactions.atomic.order import SessionOrder
 from tests.scale import full_only, quick_cases, scaled

@@ -21,7 +21,7 @@ from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
-from crescando.transactions.growth import LocalGrowth
+from crescando.transactions.buffer.growth import LocalGrowth
 from tests.scale import full_only, quick_cases, quick_cover
 
 MIB, N_ROWS = 1 << 20, 2_000

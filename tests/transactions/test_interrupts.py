@@ -9,7 +9,8 @@ import pytest
 
 import crescando
 from crescando.client.locks.table import LockTable
-from crescando.transactions import interrupts, rounds
+from crescando.transactions import interrupts
+from crescando.transactions.commit import rounds
 from tests.scale import full_only, quick_cases, scaled
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = $1"

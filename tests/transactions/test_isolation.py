@@ -12,7 +12,8 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.bulk import snapshot
-from crescando.transactions import read_point, sender
+from crescando.transactions import sender
+from crescando.transactions.buffer import read_point
 from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 TOTAL = "SELECT sum(n) FROM t"

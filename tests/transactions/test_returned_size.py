@@ -10,7 +10,8 @@ import crescando
 from crescando.errors import TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
-from crescando.transactions import overlay, returned_size
+from crescando.transactions.atomic import returned_size
+from crescando.transactions.buffer import overlay
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.merging.merge import LargeChange
 

@@ -13,7 +13,9 @@ import crescando
 from crescando.client.locks import locker
 from crescando.client.locks.table import LockTable
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
-from crescando.transactions import locking_overlay, rounds, write_paths
+from crescando.transactions import write_paths
+from crescando.transactions.buffer import locking_overlay
+from crescando.transactions.commit import rounds
 from crescando.transactions.forks.statement import ForkedChange
 from crescando.transactions.merging.errors import UnmergeableError
 from tests.scale import quick_cover

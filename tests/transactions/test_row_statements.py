@@ -7,7 +7,8 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.transactions import row_statements, runner
+from crescando.transactions import runner
+from crescando.transactions.buffer import row_statements
 from tests.scale import full_only, quick_cases, scaled
 
 TABLES = {

@@ -14,7 +14,7 @@ import crescando
 from crescando import errors
 from crescando.client.futures.waiting import wait
 from crescando.spec import ClientLimits, ClusterSpec
-from crescando.transactions import reads
+from crescando.transactions.buffer import reads
 from tests.scale import quick_cover, scaled
 
 LAYOUTS = {"one": {}, "partitioned": {"storages": 4, "replication": 2}}
@@ -174,8 +174,10 @@ def test_a_failed_read_is_validated_too(store):
 
 def test_reads_that_never_get_consecutive_positions_are_still_validated(store, monkeypatch):
     monkeypatch.setattr(reads, "are_consecutive", lambda positions: False)
-    monkeypatch.setattr("crescando.transactions.commit.are_consecutive", lambda positions: False)
-    monkeypatch.setattr("crescando.transactions.read_point.are_consecutive", lambda positions: False)
+    monkeypatch.setattr(
+        "crescando.transactions.commit.certification.are_consecutive", lambda positions: False
+    )
+    monkeypatch.setattr("crescando.transactions.buffer.read_point.are_consecutive", lambda positions: False)
     for other in ("SELECT 1", "UPDATE t SET n = 7 WHERE id = 2"):
         tx = store.begin()
         assert tx.sql("SELECT count(*), sum(n) FROM t").rows() == [(2, 50)]
@@ -261,7 +263,7 @@ def test_many_keyed_statements_are_compacted_and_a_commit_is_limited_by_bytes(st
     tx = store.begin()
     tx.sql("DELETE FROM t WHERE id = 1")
     tx.table("t").prepare_select(where="n = ?").many([(-1,)] * 64)
-    monkeypatch.setattr("crescando.transactions.commit.STEP_BYTES", 1 << 20)
+    monkeypatch.setattr("crescando.transactions.commit.certification.STEP_BYTES", 1 << 20)
     with pytest.raises(errors.TransactionTooLargeError, match="limit of 64 MiB"):
         tx.commit()
     assert 1 in held(store)

@@ -92,7 +92,7 @@ class LockedRow(Struct, frozen=True):
     """What the holder of a lock knows of its row, so that the next holder need not read it."""
 
     layout: object
-    """The `transactions.layout.TableLayout` of the row."""
+    """The `transactions.buffer.layout.TableLayout` of the row."""
     found: Values | None
     """The row as the holder found it, or None if it did not exist."""
     written: Mapping[Values, Values | None]

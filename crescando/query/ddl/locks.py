@@ -9,7 +9,7 @@ from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.table_locks import LockMode, unavailable
+from crescando.transactions.locks.table_locks import LockMode, unavailable
 
 
 def lock_tables(run: StatementRun, parsed: Parsed) -> None:

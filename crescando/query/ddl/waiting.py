@@ -11,7 +11,7 @@ from crescando.query.execute.running import StatementRun, verified
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.table_locks import LockMode, TableLocks
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 
 _EXCLUSIVE = ("alter table", "alter view", "drop table", "drop view", "truncate")
 

@@ -15,7 +15,7 @@ from crescando.client.futures.waiting import Deadline, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
-from crescando.transactions.table_locks import TableLocks
+from crescando.transactions.locks.table_locks import TableLocks
 
 if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher

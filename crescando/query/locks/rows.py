@@ -35,11 +35,11 @@ from crescando.query.logical.plan import OneRow, Query
 from crescando.query.logical.row_order import is_ordered
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
+from crescando.transactions.buffer.layout import Values, identity_columns, layout_of
+from crescando.transactions.buffer.locking_overlay import LISTED_MAX
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
-from crescando.transactions.layout import Values, identity_columns, layout_of
-from crescando.transactions.locking_overlay import LISTED_MAX
-from crescando.transactions.moves import Trail
+from crescando.transactions.locks.moves import Trail
 
 _LIMIT, _KEYS = "\0locked rows", "\0locked keys"
 

@@ -54,9 +54,9 @@ from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
 from crescando.transactions import write_paths
+from crescando.transactions.atomic.infallible import is_total
+from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.infallible import is_total
-from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import is_starved, retrying, statement_mode
 from crescando.transactions.versions import has_same_definition
 

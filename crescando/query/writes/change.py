@@ -28,11 +28,12 @@ from crescando.query.execute.plans import (
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
-from crescando.query.writes.merged import needs_own_snapshot, run_merged
+from crescando.query.writes.joined import JoinedWrite
+from crescando.query.writes.staged import needs_own_snapshot, run_staged
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
 from crescando.transactions import write_paths
-from crescando.transactions.layout import layout_of
+from crescando.transactions.buffer.layout import layout_of
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 
 _TOO_COMPLEX = "54001"
@@ -94,12 +95,10 @@ class UpdateOrDelete(WritePlan):
         return None
 
     def _merge(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult:
-        from crescando.query.writes.joined import JoinedWrite
-
         context, write = self.rebound_write(run, run.dispatcher.catalog())
         if not Subqueries(context, write).only_read:  # They would run a second time.
             raise UnmergeableError
-        return run_merged(JoinedWrite(context, write), run, params, has_alternative, is_joined=False)
+        return run_staged(JoinedWrite(context, write), run, params, has_alternative, is_joined=False)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

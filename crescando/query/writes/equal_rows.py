@@ -1,8 +1,8 @@
 """Gives the equal rows of a table without a key their own random values.
 
 Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
-there are any, it runs in a transaction, which numbers them; see `transactions.equal_rows`. A write that is
-too large for that is a merge or, where that is impossible, remains one request and logs a warning.
+there are any, it runs in a transaction, which numbers them; see `transactions.buffer.equal_rows`. A write
+that is too large for that is a merge or, where that is impossible, remains one request and logs a warning.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from crescando.query.writes.change import UpdateOrDelete
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
+from crescando.transactions.atomic.infallible import is_total
+from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately
+from crescando.transactions.buffer.layout import condition, conjunction, layout_of
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.equal_rows import OCCURRENCE
-from crescando.transactions.infallible import is_total
-from crescando.transactions.layout import condition, conjunction, layout_of
 from crescando.transactions.merging.errors import confirmed_errors
 
 _log = get_logger(__name__)
@@ -60,15 +60,6 @@ def draws_for_equal_rows(change: Change) -> bool:
         return True
     defaulted = [column for (column,), value in change.assignments if value is None and column.default]
     return any(has_draws(default_expression(column)) for column in defaulted)
-
-
-def drawn_separately(term: Term, number: Term = OCCURRENCE) -> Term:
-    """Add a number to the hashes of the row from which a term derives its random values."""
-    if not isinstance(term, Apply):
-        return term
-    if term.op == "hash_row":
-        return replace(term, args=(*term.args, number))
-    return replace(term, args=tuple(drawn_separately(each, number) for each in term.args))
 
 
 class _Candidates(NamedTuple):

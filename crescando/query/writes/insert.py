@@ -58,8 +58,8 @@ from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.insert_row import SingleRow, cell_value
-from crescando.query.writes.merged import needs_own_snapshot
 from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
+from crescando.query.writes.staged import needs_own_snapshot
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
 from crescando.sql.clock import current_time
@@ -356,7 +356,7 @@ class InsertPlan(WritePlan):
         self, run: StatementRun, values: ParamValues, query: QueryRows | None, *, is_small: bool
     ) -> Any:
         """Write the rows as a merge or, if that is impossible and they fit, as one request."""
-        from crescando.query.writes.merged_insert import RepeatedKeyError, run_merged_insert
+        from crescando.query.writes.staged_insert import RepeatedKeyError, run_staged_insert
 
         # A request applies repeated keys in turn, can reject single rows, and needs no room to stage them.
         declined = (
@@ -369,7 +369,7 @@ class InsertPlan(WritePlan):
         )
         batches = self._batches(run, values, query.copy() if query is not None and is_small else query)
         try:
-            return run_merged_insert(self, run, values, batches, has_alternative=is_small)
+            return run_staged_insert(self, run, values, batches, has_alternative=is_small)
         except declined:
             if not is_small:
                 raise

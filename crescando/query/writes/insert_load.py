@@ -20,12 +20,12 @@ from crescando.errors import (
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.commits import require_writable
 from crescando.query.execute.running import StatementRun
-from crescando.query.writes.merged import large_change
+from crescando.query.writes.staged import large_change
 from crescando.query.writes.table_lock import exclude_writers
 from crescando.schema import TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.locks.load_locks import LoadLocks
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.types import NAMELESS
 

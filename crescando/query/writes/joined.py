@@ -2,7 +2,7 @@
 
 One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
 again and takes the values from lists, with the operator ``lookup``. Both run in one transaction. A
-statement with many rows is a `lookup_join` or is `merged` instead.
+statement with many rows is a `lookup_join` or is `staged` instead.
 """
 
 from __future__ import annotations
@@ -48,15 +48,15 @@ from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.listed_rows import ListedRows
 from crescando.query.writes.lookup_join import run_lookup_join
-from crescando.query.writes.merged import matches_many, merged_or, needs_own_snapshot, run_merged
+from crescando.query.writes.staged import matches_many, merged_or, needs_own_snapshot, run_staged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
+from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
-from crescando.transactions.overlay import CHANGED_MAX
 
 
 def needs_query(change: Change) -> bool:
@@ -148,7 +148,7 @@ class JoinedWrite(WritePlan):
 
     def _run_merged(self, run: StatementRun, params: Any, has_alternative: bool) -> WriteResult:
         try:
-            return run_merged(self, run, params, has_alternative)
+            return run_staged(self, run, params, has_alternative)
         except ReadFailedError as error:
             current = self.rebound(run, run.dispatcher.catalog())
             if depends_on_rows(error) and current._failed_subqueries(run, params):

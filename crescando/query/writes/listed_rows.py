@@ -22,10 +22,9 @@ from crescando.expressions.binder.generated import with_generated_assignments
 from crescando.expressions.binder.sizes import checked_size
 from crescando.expressions.values.columns import take
 from crescando.protocol.requests import Request
-from crescando.query.writes.equal_rows import drawn_separately
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.equal_rows import OCCURRENCE, occurrences
-from crescando.transactions.layout import TableLayout, condition, shifted
+from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately, occurrences
+from crescando.transactions.buffer.layout import TableLayout, condition, shifted
 from crescando.types import FULL_RING
 
 

@@ -33,15 +33,15 @@ from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.writes import Change
 from crescando.query.writes.joined_input import as_stored
 from crescando.query.writes.listed_rows import ListedRows, row_hashes
-from crescando.query.writes.merged import QueriedWrite, large_change, other_tables
+from crescando.query.writes.staged import QueriedWrite, large_change, other_tables
 from crescando.query.writes.terms import RequestTerms
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.transactions.atomic.guarded import Guard, guarded_write
+from crescando.transactions.atomic.infallible import may_reject
 from crescando.transactions.atomic.write import is_plain
-from crescando.transactions.commit import position_of
+from crescando.transactions.buffer.layout import condition, layout_of
+from crescando.transactions.commit.certification import position_of
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.guarded import Guard, guarded_write
-from crescando.transactions.infallible import may_reject
-from crescando.transactions.layout import condition, layout_of
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.merging.merge import LargeChange, without_transactions
 

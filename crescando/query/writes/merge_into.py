@@ -1,7 +1,7 @@
 """Plans MERGE.
 
 One query selects the changes (`merge_input`). They become one statement of a transaction
-(`merge_requests`) or, if they are many, a merge (`merge_staging`).
+(`merge_requests`) or, if they are many, a merge (`staged_merge`).
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from crescando.query.logical.writes import Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.merge_parts import MergeParts
 from crescando.query.writes.merge_requests import MergeRequests
-from crescando.query.writes.merge_staging import has_many_changes, run_staged
-from crescando.query.writes.merged import merged_or, needs_own_snapshot
+from crescando.query.writes.staged import merged_or, needs_own_snapshot
+from crescando.query.writes.staged_merge import has_many_changes, run_staged_merge
 from crescando.query.writes.terms import RequestTerms
 from crescando.transactions import write_paths
+from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.merging.errors import confirmed_errors
-from crescando.transactions.overlay import CHANGED_MAX
 
 
 class MergePlan(WritePlan):
@@ -57,7 +57,7 @@ class MergePlan(WritePlan):
             assert isinstance(write, MergeInto)
             return MergeParts(context, write)
 
-        staged = partial(run_staged, self._parts, current, run, self.values(params))
+        staged = partial(run_staged_merge, self._parts, current, run, self.values(params))
         with confirmed_errors():
             return merged_or(staged, small)
 

@@ -41,8 +41,8 @@ from crescando.query.writes.merge_input import MergeInput, MergePage
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
 from crescando.query.writes.merge_returning import MergeResult
 from crescando.sql.tree import LockStrength
+from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.overlay import CHANGED_MAX
 from crescando.types import Position
 
 

@@ -14,7 +14,7 @@ from crescando.engine.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.merge_into import MergeInto
-from crescando.query.writes.merged import ReturnedRows
+from crescando.query.writes.staged import ReturnedRows
 from crescando.query.writes.terms import ReturnedTerms
 
 

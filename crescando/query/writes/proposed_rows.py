@@ -27,7 +27,7 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
 from crescando.query.logical.row_keys import keyed_scan
 from crescando.query.logical.writes import Insert
-from crescando.query.writes.merged import ReturnedRows, query_pages
+from crescando.query.writes.staged import ReturnedRows, query_pages
 from crescando.query.writes.terms import ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.merging.effects import Effects

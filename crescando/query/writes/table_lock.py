@@ -14,7 +14,7 @@ from crescando.errors import DeadlockError, TableChangedError
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.table_locks import LockMode, TableLocks
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 
 T = TypeVar("T")
 

@@ -12,10 +12,10 @@ from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
 from crescando.protocol.requests import Request
-from crescando.transactions.enforcement import verify_inserted
-from crescando.transactions.guarded import Guard
-from crescando.transactions.infallible import has_invalid_values
-from crescando.transactions.layout import TableLayout, layout_of, projector
+from crescando.transactions.atomic.guarded import Guard
+from crescando.transactions.atomic.infallible import has_invalid_values
+from crescando.transactions.buffer.enforcement import verify_inserted
+from crescando.transactions.buffer.layout import TableLayout, layout_of, projector
 from crescando.types import FULL_RING
 
 _ROUTED_MAX = 64

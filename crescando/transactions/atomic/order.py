@@ -37,6 +37,8 @@ from crescando.client.futures.waiting import Steps, block_all
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
+from crescando.transactions.atomic.infallible import returns_one_row
+from crescando.transactions.atomic.returned_size import needs_measuring
 from crescando.transactions.atomic.write import (
     CANCELLED,
     WITHOUT_EFFECT,
@@ -45,10 +47,8 @@ from crescando.transactions.atomic.write import (
     is_plain,
     send_unless_locked,
 )
-from crescando.transactions.growth import may_lengthen
-from crescando.transactions.infallible import returns_one_row
-from crescando.transactions.returned_size import needs_measuring
-from crescando.transactions.table_locks import await_sequence
+from crescando.transactions.buffer.growth import may_lengthen
+from crescando.transactions.locks.table_locks import await_sequence
 
 _ORDERED = frozenset(
     {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}

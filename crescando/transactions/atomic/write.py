@@ -60,19 +60,21 @@ from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.transactions import growth, returned_size, write_paths
-from crescando.transactions.conflicts import depends_on_rows
-from crescando.transactions.guarded import Guard, guarded_write
-from crescando.transactions.infallible import is_all_or_nothing, may_reject
+from crescando.transactions import write_paths
+from crescando.transactions.atomic import returned_size
+from crescando.transactions.atomic.guarded import Guard, guarded_write
+from crescando.transactions.atomic.infallible import is_all_or_nothing, may_reject
+from crescando.transactions.buffer import growth
+from crescando.transactions.buffer.conflicts import depends_on_rows
 from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S, is_starved
 from crescando.types import FULL_RING, Position
 
 if TYPE_CHECKING:
+    from crescando.transactions.atomic.update_guards import UpdateGuard
+    from crescando.transactions.commit.passage import Passage
     from crescando.transactions.dispatcher import TransactionDispatcher
-    from crescando.transactions.passage import Passage
-    from crescando.transactions.update_guards import UpdateGuard
 
 _T = TypeVar("_T")
 
@@ -150,8 +152,8 @@ def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
-    from crescando.transactions.layout import layout_of
-    from crescando.transactions.row_statements import row_statement
+    from crescando.transactions.buffer.layout import layout_of
+    from crescando.transactions.buffer.row_statements import row_statement
 
     if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
         return False
@@ -276,7 +278,7 @@ class AtomicWrite:
         """Extend the `commit` for the fences of its tables, or withdraw it if it must wait."""
         if self.commit is None or not any(each.schema and each.schema.fence for each in self.commit.steps):
             return
-        from crescando.transactions.passage import passage_for, steps_of
+        from crescando.transactions.commit.passage import passage_for, steps_of
 
         self._passage = passage_for(self._dispatcher, steps_of(self.commit))
         self.commit = None if self._passage is None else self._passage.added_to(self.commit)
@@ -389,8 +391,8 @@ class AtomicWrite:
     def _guards(self) -> list[Guard] | None:
         """Return guards that fail exactly if the write would, or None if only a transaction can decide."""
         from crescando.transactions.atomic.inserts import insert_guards
-        from crescando.transactions.layout import layout_of
-        from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
+        from crescando.transactions.atomic.update_guards import UpdateGuard, satisfies_checks
+        from crescando.transactions.buffer.layout import layout_of
 
         dispatcher, writes, schema = self._dispatcher, self._writes, _schema(self._request)
         inserts = [each for each in writes if each.shape.columns]
@@ -555,7 +557,7 @@ class AtomicWrite:
 
     def _wait_for_fence(self) -> str:
         """Report that it waits for a transaction, and return the reason."""
-        from crescando.transactions.commit import locked_reason
+        from crescando.transactions.commit.certification import locked_reason
 
         fenced, self._has_met_fence = self._fenced, True
         LockTable.of(self._dispatcher).report_wait(fenced)
@@ -564,7 +566,7 @@ class AtomicWrite:
         return locked_reason(fenced[0])
 
     def _attempt(self) -> Steps[WriteOutcome]:
-        from crescando.transactions.table_locks import TableLocks
+        from crescando.transactions.locks.table_locks import TableLocks
 
         if (estimating := self.estimating) is not None:
             yield estimating
@@ -609,7 +611,7 @@ class AtomicWrite:
 
     def _send_between_transactions(self, request: Request, sent: Pending) -> Steps[None]:
         """Like `send`, for a write that a transaction would take far longer to execute."""
-        from crescando.transactions.table_locks import between_transactions
+        from crescando.transactions.locks.table_locks import between_transactions
 
         sent.sessions = self._dispatcher.sessions
         submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,))

@@ -41,17 +41,17 @@ from crescando.errors import (
 )
 from crescando.protocol.commits import HeldLock, require_writable
 from crescando.schema import Fence, TableSchema
-from crescando.transactions.commit import are_temporary, leave_snapshot, position_of
+from crescando.transactions.atomic.guarded import fork_write, guarded_write
+from crescando.transactions.buffer.overlay import Overlay
+from crescando.transactions.commit.certification import are_temporary, leave_snapshot, position_of
+from crescando.transactions.commit.ending import Ending
+from crescando.transactions.commit.publication import publish_steps
 from crescando.transactions.drafts.backend import DraftBackend, DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.transactions.drafts.rows import FLUSHED_MAX, BufferedRows
-from crescando.transactions.ending import Ending
-from crescando.transactions.guarded import fork_write, guarded_write
-from crescando.transactions.overlay import Overlay
-from crescando.transactions.publication import publish_steps
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.sender import Sender
-from crescando.transactions.table_locks import LockMode, TableLocks
 from crescando.types import HIDDEN
 
 T = TypeVar("T")

@@ -11,13 +11,13 @@ from crescando.errors import ConflictError, ReadFailedError, TransactionTooLarge
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
-from crescando.transactions.commit import check_size
+from crescando.transactions.atomic.guarded import guarded_write
+from crescando.transactions.buffer.layout import coalesced, layout_of
+from crescando.transactions.buffer.overlay import Overlay
+from crescando.transactions.buffer.reads import RecordedRead, digest_of
+from crescando.transactions.commit.certification import check_size
+from crescando.transactions.commit.ending import Ending
 from crescando.transactions.drafts.catalog import PrivateCatalog
-from crescando.transactions.ending import Ending
-from crescando.transactions.guarded import guarded_write
-from crescando.transactions.layout import coalesced, layout_of
-from crescando.transactions.overlay import Overlay
-from crescando.transactions.reads import RecordedRead, digest_of
 from crescando.transactions.sender import Sender
 from crescando.transactions.versions import bound_to, is_equivalent
 

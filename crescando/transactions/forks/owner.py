@@ -11,13 +11,13 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.locking.modes import LockMode
 from crescando.schema import TableSchema
+from crescando.transactions.buffer.enforcement import Enforcement
+from crescando.transactions.buffer.overlay import Overlay
+from crescando.transactions.commit.ending import Ending
 from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.ending import Ending
-from crescando.transactions.enforcement import Enforcement
+from crescando.transactions.locks.table_locks import TableLocks
 from crescando.transactions.mode import Mode
-from crescando.transactions.overlay import Overlay
 from crescando.transactions.sender import Sender
-from crescando.transactions.table_locks import TableLocks
 
 
 class Owner(Protocol):

@@ -28,11 +28,11 @@ from crescando.engine.statement.shape import column_of
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
-from crescando.transactions.layout import Name, Values, layout_of, projector
-from crescando.transactions.lookups import Found
-from crescando.transactions.overlay import are_same
-from crescando.transactions.passage import on_fork
-from crescando.transactions.reads import ReadSet
+from crescando.transactions.buffer.layout import Name, Values, layout_of, projector
+from crescando.transactions.buffer.lookups import Found
+from crescando.transactions.buffer.overlay import are_same
+from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit.passage import on_fork
 from crescando.transactions.sender import Sender
 
 EXAMINED_MAX = 1 << 20

@@ -33,14 +33,14 @@ from crescando.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
 from crescando.sql.tree import LockStrength
-from crescando.transactions.deferral import ALL_ROWS
+from crescando.transactions.buffer.deferral import ALL_ROWS
+from crescando.transactions.buffer.layout import layout_of
+from crescando.transactions.commit.fences import NOTHING, everything, fenced_rows, predicate_of
 from crescando.transactions.drafts.backend import DraftDispatcher, PrivateBackend
-from crescando.transactions.fences import NOTHING, everything, fenced_rows, predicate_of
 from crescando.transactions.flights import TOO_LATE, without_frames
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.tables import ForkedTables
-from crescando.transactions.layout import layout_of
-from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.locks.load_locks import LoadLocks
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange

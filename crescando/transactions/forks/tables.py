@@ -24,13 +24,13 @@ from crescando.errors import RefusedError, TableChangedError, is_contention
 from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import Fence, TableSchema
+from crescando.transactions.buffer.overlay import Overlay
+from crescando.transactions.commit.fences import NOTHING, everything, fence_for, united
 from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.fences import NOTHING, everything, fence_for, united
 from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.row_locks import ForkLocks
 from crescando.transactions.merging.errors import BusyTableError
-from crescando.transactions.overlay import Overlay
 from crescando.transactions.versions import bound_to, has_same_definition
 
 T = TypeVar("T")

@@ -24,15 +24,15 @@ from crescando.errors import (
 from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.transactions.commit import position_of
-from crescando.transactions.fences import everything, fence_for
+from crescando.transactions.atomic.guarded import guarded_write
+from crescando.transactions.atomic.infallible import may_reject
+from crescando.transactions.atomic.update_guards import UpdateGuard, satisfies_checks
+from crescando.transactions.buffer.layout import coalesced, layout_of
+from crescando.transactions.commit.certification import position_of
+from crescando.transactions.commit.fences import everything, fence_for
 from crescando.transactions.forks.statement import ForkedChange
-from crescando.transactions.guarded import guarded_write
-from crescando.transactions.infallible import may_reject
-from crescando.transactions.layout import coalesced, layout_of
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.merging.requests import merge_request
-from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
 from crescando.transactions.write_paths import count_rows
 from crescando.types import FULL_RING, Position
 

@@ -19,7 +19,7 @@ from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import null_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.schema import ColumnDef
-from crescando.transactions import enforcement
+from crescando.transactions.buffer import enforcement
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import WRITING_ACTIONS, Link
 from crescando.transactions.merging.errors import UnmergeableError

@@ -44,14 +44,14 @@ from crescando.errors import (
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
-from crescando.transactions.commit import position_of
-from crescando.transactions.guarded import guarded_write
+from crescando.transactions.atomic.guarded import guarded_write
+from crescando.transactions.commit.certification import position_of
+from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.merging.cascades import run_actions
 from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Effects, Footprint, Link
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.merging.staging import StagingArea
-from crescando.transactions.table_locks import LockMode, TableLocks
 from crescando.transactions.versions import has_same_definition
 
 T = TypeVar("T")

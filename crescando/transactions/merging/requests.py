@@ -26,7 +26,7 @@ from crescando.expressions.values.columns import concatenate
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.transactions.fences import fenced_rows
+from crescando.transactions.commit.fences import fenced_rows
 from crescando.transactions.merging.changes import rejection
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import UnmergeableError

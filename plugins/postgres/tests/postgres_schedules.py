@@ -26,7 +26,9 @@ from crescando.client.futures.waiting import block
 from crescando.client.locks import locker
 from crescando.client.locks.table import LockTable
 from crescando.locking.queues import LoggedWait, TableWait
-from crescando.transactions import locking_overlay, rounds, write_paths
+from crescando.transactions import write_paths
+from crescando.transactions.buffer import locking_overlay
+from crescando.transactions.commit import rounds
 
 N_SESSIONS, N_STEPS = 4, 28
 

@@ -10,7 +10,8 @@ import psycopg
 import pytest
 from test_postgres_dialect import referee  # noqa: F401
 
-from crescando.transactions import keyless_locking, moves
+from crescando.transactions.buffer import keyless_locking
+from crescando.transactions.locks import moves
 from tests.scale import quick_cases, scaled
 
 # PostgreSQL handles foreign keys in the order of their creation, whereas the store runs cascades first.

@@ -15,8 +15,8 @@ from test_postgres_dialect import referee  # noqa: F401
 
 from crescando.locking.modes import LockMode
 from crescando.locking.queues import LockQueues
-from crescando.transactions.ending import Ending
-from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.commit.ending import Ending
+from crescando.transactions.locks.load_locks import LoadLocks
 from crescando.transactions.runner import StatementRunner
 from tests.scale import full_only, scaled
 

@@ -7,7 +7,7 @@ import pytest
 import crescando
 from crescando.query.writes import equal_rows
 from crescando.spec import ClusterSpec
-from crescando.transactions import overlay
+from crescando.transactions.buffer import overlay
 from tests.scale import quick_cover
 
 

@@ -62,7 +62,7 @@ class BranchRun(SessionRun):
             "query.executor",
             "query.ddl.statements",
             "client.alteration.changes",
-            "query.writes.merged_insert",
+            "query.writes.staged_insert",
         ):
             import_module(f"crescando.{name}")  # The simulated clock covers only imported modules.
 

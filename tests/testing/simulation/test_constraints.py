@@ -11,10 +11,10 @@ from crescando.client.execution.generation import Generation
 from crescando.query.ddl import truncation
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS
-from crescando.transactions import update_guards as updates
 from crescando.transactions.atomic import inserts
-from crescando.transactions.enforcement import Enforcement
-from crescando.transactions.probes import Probe
+from crescando.transactions.atomic import update_guards as updates
+from crescando.transactions.buffer.enforcement import Enforcement
+from crescando.transactions.buffer.probes import Probe
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation

@@ -7,7 +7,7 @@ import pytest
 from crescando.locking.queues import LockQueues
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.locks import LOCK_SITUATIONS
-from crescando.transactions.rounds import Rounds
+from crescando.transactions.commit.rounds import Rounds
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation

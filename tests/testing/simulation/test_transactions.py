@@ -14,10 +14,10 @@ from crescando.routing.ecast.application import Application
 from crescando.schema import DataType
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
-from crescando.transactions import commit
-from crescando.transactions.limits import LimitedShape
-from crescando.transactions.read_point import ReadPoint
-from crescando.transactions.reads import ReadSet
+from crescando.transactions.buffer.limits import LimitedShape
+from crescando.transactions.buffer.read_point import ReadPoint
+from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit import certification as commit
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
@@ -57,7 +57,7 @@ def unchecked(is_skipped):
                 overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
-        monkeypatch.setattr("crescando.transactions.ending.commit", planted)
+        monkeypatch.setattr("crescando.transactions.commit.ending.commit", planted)
 
     return plant
 

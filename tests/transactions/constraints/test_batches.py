@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando.errors import ConstraintError, RowsRejectedError, TransactionTooLargeError
-from crescando.transactions import overlay
-from crescando.transactions.reads import ReadSet
+from crescando.transactions.buffer import overlay
+from crescando.transactions.buffer.reads import ReadSet
 from tests.scale import quick_cases, scaled
 
 TABLES = ("tags", "nodes", "roots")

@@ -16,8 +16,8 @@ from crescando.errors import (
     RowsRejectedError,
     TransactionTooLargeError,
 )
-from crescando.transactions import enforcement
 from crescando.transactions.atomic import order
+from crescando.transactions.buffer import enforcement
 from tests.scale import quick_cases, scaled
 
 SCHEMA = (

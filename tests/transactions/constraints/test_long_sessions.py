@@ -8,9 +8,9 @@ import pytest
 import crescando
 from crescando.client.execution.locks import locked
 from crescando.errors import ClosedError, ConflictError, ConstraintError, ReadCancelledError
-from crescando.transactions import commit
 from crescando.transactions.atomic.write import AtomicWrite
-from crescando.transactions.layout import FEW
+from crescando.transactions.buffer.layout import FEW
+from crescando.transactions.commit import certification as commit
 
 N_ROWS = 2 * FEW
 

@@ -27,7 +27,7 @@ from crescando.client.execution.default_values import default_values
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
-from crescando.transactions.load_locks import LoadLocks
+from crescando.transactions.locks.load_locks import LoadLocks
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.rejections import Rejections
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter

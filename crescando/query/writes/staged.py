@@ -1,0 +1,284 @@
+"""Run an UPDATE or DELETE with a query as a merge, which has any size; see `transactions.merging`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any, Protocol
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.generated import nulls
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.integrity.key_changes import Columns
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.validate import columns_of
+from crescando.errors import ReadFailedError, StatementError, TransactionTooLargeError
+from crescando.expressions.binder.template import Template
+from crescando.expressions.draws import has_draws
+from crescando.expressions.expression import Expr, Literal
+from crescando.expressions.values.columns import concatenate, take
+from crescando.memory.guard import ClientGuard
+from crescando.protocol.requests import Request
+from crescando.query.cut import plan_part
+from crescando.query.execute.effects import EffectSteps
+from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder
+from crescando.query.execute.running import StatementRun
+from crescando.query.logical import plan, walk
+from crescando.query.logical.building import selecting, with_limit
+from crescando.query.logical.volatility import has_effect
+from crescando.query.logical.writes import Change
+from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.schema import TableSchema
+from crescando.sql.information_schema import is_system_table
+from crescando.transactions import write_paths
+from crescando.transactions.buffer.overlay import CHANGED_MAX
+from crescando.transactions.commit.fences import fenced_rows
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.merging.effects import Effects
+from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
+from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
+from crescando.transactions.merging.requests import assigned_values
+from crescando.types import Position
+
+
+class QueriedWrite(Protocol):
+    """What a merge needs of a `joined.JoinedWrite`."""
+
+    context: PlanContext
+    change: Change
+    schema: TableSchema
+    input: JoinedInput
+    returned_terms: ReturnedTerms
+    assignments: tuple[tuple[str, Expr], ...]
+
+    def with_coerced(self, params: Any) -> ParamValues:
+        """Return the values of its parameters."""
+
+    def constants_request(self, values: ParamValues) -> Request:
+        """Return the write of all rows, with the assignments that need no query."""
+
+    def keyed(self, run: StatementRun, catalog: Catalog) -> QueriedWrite:
+        """Return it for a version of the catalog, with a query that can read the row key."""
+
+
+class _RepeatedRowError(Exception):
+    """The query has returned a row of the target twice."""
+
+
+def merged_or(merged: Callable[[bool], WriteResult], small: Callable[[int], WriteResult]) -> WriteResult:
+    """Run a statement as a merge, which receives whether it has an alternative, or else in the small way.
+
+    That receives its limit of rows.
+    """
+    try:
+        return merged(True)
+    except BusyTableError:
+        try:
+            return small(write_paths.BUSY_ROWS)
+        except TransactionTooLargeError:
+            pass
+    except UnmergeableError:
+        return small(CHANGED_MAX)
+    try:
+        return merged(False)
+    except UnmergeableError:
+        return small(CHANGED_MAX)
+
+
+@contextmanager
+def large_change(run: StatementRun, table: TableSchema) -> Iterator[LargeChange]:
+    """Let a statement follow its session's earlier writes, and bypass later ones, which may wait for it."""
+    session = run.dispatcher
+    run.check()
+    if run.table_locks is not None:
+        run.table_locks.close()  # Two merges would each wait for the other's weaker lock.
+    with ExitStack() as stack:
+        check = partial(run.check, is_change=False)
+        if isinstance(session, TransactionDispatcher):
+            change: LargeChange = stack.enter_context(session.large_change(table, run.left_s, check))
+        else:
+            run.wait(session.order.barrier())
+            change = LargeChange(session, table, run.left_s, check)
+        run.dispatcher = change.dispatcher
+        try:
+            yield change
+        finally:
+            run.dispatcher = session
+
+
+def exceeds_small_path(context: PlanContext, rows: plan.Query, run: StatementRun, params: Any) -> bool:
+    """Return whether a query has too many rows. This only chooses a path, so no transaction records it."""
+    if has_effect(rows):
+        return False
+    dispatcher, run.dispatcher = run.dispatcher, run.dispatcher.home
+    try:
+        answer = plan_part(context, with_limit(rows, Literal(write_paths.LARGE_ROWS + 1))).run(run, params)
+    except (ReadFailedError, StatementError):
+        return False  # The write reports the error itself, or does not need the row that fails.
+    finally:
+        run.dispatcher = dispatcher
+    return write_paths.is_large(len(answer))
+
+
+def needs_own_snapshot(run: StatementRun, table: TableSchema) -> bool:
+    """Return whether a write must not advance its transaction's snapshot, as a merge would.
+
+    A transaction that writes only temporary tables has no conflicts, because it keeps its snapshot.
+    """
+    has_snapshot = isinstance(run.dispatcher, TransactionDispatcher) and run.dispatcher.snapshot is not None
+    return has_snapshot and table.namespace.is_temporary
+
+
+def query_pages(
+    run: StatementRun, context: PlanContext, query: plan.Query, values: ParamValues, check: Callable[[], None]
+) -> Iterator[Answer]:
+    """Yield at least one page of a query's result. `check` is called while one is awaited."""
+    calls, guard = EffectSteps.of_outputs(query), ClientGuard(check)
+    planned = plan_part(context, calls.input if calls else query)
+    with guard.run(planned.stream_large, run, values) as pages:
+        while (page := guard.run(next, pages, None)) is not None:
+            check()
+            yield calls.completed(run, values, page) if calls else page
+
+
+class ReturnedRows:
+    """Computes the RETURNING list on the pages of a merge, so that its errors precede the commit."""
+
+    def __init__(self, table: TableSchema, terms: ReturnedTerms, values: ParamValues) -> None:
+        self._table, self._terms, self._values = table, terms, values
+        self._pages: list[list[Column]] = []
+
+    def add(self, old: Columns | None, new: Columns | None, foreign: Sequence[Column], n_rows: int) -> None:
+        """Add rows, which lack their `old` or their `new` version if they are inserted or deleted."""
+        if not self._terms.outputs:
+            return
+        names, columns = ["\0rows"], [nulls(self._table.columns[0], n_rows)]
+        for label, each in self._terms.columns.items():
+            rows = old if each.is_before else new
+            names.append(label)
+            columns.append(rows[each.column] if rows else nulls(self._table.column(each.column), n_rows))
+        evaluator = RowEvaluator(
+            [*names, *self._terms.foreign], [*columns, *foreign], "RETURNING", self._values
+        )
+        self._pages.append([evaluator.compute(term) for _, term in self._terms.outputs])
+
+    def result(self, position: int, n_rows: int, order: I64 | None = None) -> WriteResult:
+        """Return the statement's result, with the rows in the order of their arrival or in another."""
+        returned = None
+        if self._terms.outputs:
+            columns = [concatenate(each) for each in zip(*self._pages, strict=True)]
+            columns = columns if order is None else [take(each, order) for each in columns]
+            returned = Answer.of(Position(position), tuple(name for name, _ in self._terms.outputs), columns)
+        return WriteResult(position, n_rows, 0, None, (position,), returned)
+
+
+class StagedChange:
+    """One execution of a `QueriedWrite` as a merge."""
+
+    def __init__(self, write: QueriedWrite, params: Any) -> None:
+        self._write, self._values = write, write.with_coerced(params)
+        self._constants = write.constants_request(self._values)
+        table, change = write.schema, write.change
+        self._assigned = {column.name for each in change.assignments for column in each.columns}
+        self._computed = self._assigned.difference(write.input.assigned_names)
+        """The assigned columns whose values do not come from the query."""
+        assignments = self._constants.shape.assignments
+        used = {x for each in assignments if each.column in self._ids() for x in columns_of(each.term)}
+        self._needed = {each.name for each in table.columns if each.id in used}
+        """What the client needs of the old rows, besides what the merge does."""
+        for each in write.returned_terms.columns.values():
+            if each.is_before or each.column not in self._assigned or table.column(each.column).generated:
+                self._needed.add(each.column)
+        self.returned = ReturnedRows(table, write.returned_terms, self._values)
+
+    def _ids(self) -> set[int]:
+        columns = map(self._write.schema.column, self._computed)
+        return {each.id for each in columns if not each.generated}
+
+    @property
+    def effects(self) -> Effects:
+        """What the statement does to its table."""
+        write = self._write
+        read = {*write.input.read, *self._needed}
+        return Effects(set(self._assigned), write.change.kind is Kind.DELETE, read=read, rows=self._rows())
+
+    def _rows(self) -> tuple[bytes, bytes] | None:
+        """Return the fenced rows: those that satisfy the conditions on the target alone."""
+        write, own = self._write, set(self._write.change.target.fields)
+        tests = [x for x in walk.conditions(write.change.condition) if own.issuperset(plan.operands([x]))]
+        if not tests or any(map(has_draws, tests)):
+            return None
+        try:
+            where = RequestTerms(write.change, None).condition(walk.conjunction(tests))
+            builder = RequestBuilder(write.context.dispatcher, Template(Kind.DELETE, where), write.schema)
+            return fenced_rows(builder.request(self._values))
+        except StatementError:
+            return None  # Only a query can evaluate them.
+
+    def stage(
+        self, run: StatementRun, merge: Merge, *, is_distinct: bool, extra: Sequence[Expr] = ()
+    ) -> Iterator[tuple[int, list[Column]]]:
+        """Stage the query's pages; yield the number of rows in each, and the values of `extra`."""
+        write, target = self._write, merge.target
+        names = [x for x in write.schema.column_names if x in self._needed or x in target.old_columns]
+        query = write.input.query_of(names, extra, is_distinct=is_distinct)
+        for page in query_pages(run, write.context, query, self._values, merge.check):
+            old, new = dict(zip(names, page._columns, strict=False)), None
+            assigned, others = write.input.values(page._columns[len(names) :])
+            if len(page) and write.change.kind is Kind.DELETE:
+                target.delete(old)
+            elif len(page):
+                values = dict(zip(write.input.assigned_names, assigned, strict=True))
+                new = target.update(old, values | assigned_values(self._constants, old, self._computed))
+            n_foreign = len(others) - len(extra)
+            self.returned.add(old, new, others[:n_foreign], len(page))
+            yield len(page), others[n_foreign:]
+
+
+def other_tables(write: QueriedWrite) -> list[TableSchema]:
+    """Return the stored tables that a write reads, apart from the row that it changes."""
+    scans = (each for each in walk.scans(write.input.query) if each.fields is not write.change.target.fields)
+    return [x.schema for x in scans if not (x.is_served or x.rows or is_system_table(x.schema))]
+
+
+def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
+    """Return whether a write to a long table has more rows than a transaction should hold."""
+    change = write.change
+    if not write_paths.may_be_long(run.dispatcher, write.schema):
+        return False
+    rows = selecting(
+        change.input, [plan.Reference(change.target.fields[0], change.location)], change.location
+    )
+    return exceeds_small_path(write.context, rows, run, params)
+
+
+def run_staged(
+    write: QueriedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_joined: bool = True
+) -> WriteResult:
+    """Run a write as a merge. Outside a transaction, it fences other tables only if it `is_joined`."""
+    fences_sources = is_joined or run.dispatcher.is_transaction
+
+    def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
+        merged = StagedChange(write.keyed(run, merge.change.backend.catalog()), params)
+        n_rows = sum(n for n, _ in merged.stage(run, merge, is_distinct=is_distinct))
+        has_partners = write.change.source is not write.change.target
+        if has_partners and not is_distinct and merge.target.has_repeats:
+            raise _RepeatedRowError
+        return n_rows, merged.returned
+
+    with large_change(run, write.schema) as change:
+        change.before_reading(read := other_tables(write), may_give_up=has_alternative)
+        sources = [x for x in read if (fences_sources and change.is_serializable) or x.id == write.schema.id]
+        statement = MergedStatement(
+            write.schema, StagedChange(write, params).effects, sources, has_alternative
+        )
+        try:
+            position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=False))
+        except _RepeatedRowError:  # Choosing one partner for each row needs the whole result in memory.
+            position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=True))
+    return returned.result(position, n_rows)

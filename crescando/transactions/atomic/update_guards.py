@@ -1,0 +1,156 @@
+"""The guard that matches exactly the rows on which an update or delete would fail, and the error for them.
+
+The rules are those of `engine.scan.write`. A row error is a value that most operators propagate, but
+``ERROR OR NULL`` is NULL, so a predicate can select the rows on which an expression fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import physical_rows
+from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.checks import BoundCheck
+from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
+from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.shape import Apply, Parameter, Projection, Sort, Term
+from crescando.engine.validate import columns_of
+from crescando.engine.write_results import Rejection
+from crescando.errors import ConstraintError
+from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, DataType
+from crescando.transactions.atomic.guarded import Guard
+from crescando.transactions.atomic.infallible import conjuncts, is_total
+from crescando.transactions.buffer.layout import TableLayout, Values
+from crescando.transactions.buffer.reads import digest_of
+
+
+class UpdateGuard:
+    """The `guard` of an update or delete that changes no key: it finds row errors and violated CHECKs."""
+
+    def __init__(self, layout: TableLayout, write: Request) -> None:
+        self._layout, self._write = layout, write
+        assigned = {layout.indices[each.column] for each in write.shape.assignments}
+        self._checks = [each for each in layout.checks if not assigned.isdisjoint(each.indices)]
+        self.guard = _update_guard(layout, write, self._checks)
+
+    def raise_cause(self, dispatcher: Dispatcher) -> Steps[None]:
+        """Raise the error for the smallest key that matches the guard now, if any."""
+        layout, schema, guard = self._layout, self._layout.schema, self.guard
+        first = guard.read(
+            1,
+            projections=tuple(map(Projection, schema.column_names, layout.refs)),
+            order=tuple(Sort(index, False) for index in layout.key_indices),
+            limit=Parameter(len(guard.parameters), DataType.INT64),
+        )
+        sent = Pending(sessions=dispatcher.sessions), Pending(sessions=dispatcher.sessions)
+        dispatcher.backend.submit_batch([guard.check(), first], sent)
+        yield from sent
+        counted, found = (each.result() for each in sent)
+        rows = sorted(physical_rows(found), key=lambda row: rank_of(Rejection(layout.key_of(row), "")))
+        for row in rows[:1]:
+            after = self._after(row)
+            if cause := smallest_cause(after):
+                key = key_of(schema, Rejection(layout.key_of(row), ""))
+                error = rows_rejected(
+                    schema, self._write.shape, 0, max(1, digest_of(counted)), key, cause.message
+                )
+                error.applied = "no"
+                raise error
+            for check in self._checks:
+                check.verify_row(after)
+
+    def _after(self, row: Values) -> list[Any]:
+        """Return a row after the write, with causes in place of the values that fail."""
+        layout, shape = self._layout, self._write.shape
+
+        def value(term: Term) -> Any:
+            return compile_term(term, layout.indices, self._write.parameters)(row)
+
+        if shape.where is not None and (truth := value(shape.where)) is not True:
+            return [truth]
+        after = list(row)
+        for each in shape.assignments:
+            index = layout.indices[each.column]
+            after[index] = cast_for_column(layout.schema.columns[index], value(each.term), each.term.type)
+        return after
+
+
+def satisfies_checks(layout: TableLayout, write: Request) -> bool:
+    """Return whether the constants that an update assigns satisfy every CHECK that it affects."""
+    assigned = {layout.indices[each.column]: each.term for each in write.shape.assignments}
+    row: list[Any] = [None] * len(layout.ids)
+    for check in layout.checks:
+        if assigned.keys().isdisjoint(check.indices):
+            continue
+        for index in check.indices:
+            if (term := assigned.get(index)) is None or columns_of(term):
+                return False
+            value = compile_term(term, {}, write.parameters)(())
+            row[index] = cast_for_column(layout.schema.columns[index], value, term.type)
+        try:
+            check.verify_row(row)
+        except ConstraintError:
+            return False
+    return True
+
+
+def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundCheck]) -> Guard:
+    """Return the guard of an update or delete: its predicate fails, or holds and another term fails."""
+    parameters = list(write.parameters)
+
+    def constant(value: Any, kind: DataType = DataType.BOOL) -> Term:
+        parameters.append(value)
+        return Parameter(len(parameters) - 1, kind)
+
+    def is_storable(term: Term, column: ColumnDef) -> Term:
+        kind = column.type
+        if not kind.is_number and kind.descriptor.bounds:
+            low, high = kind.descriptor.bounds
+            fits = _all([_test(">=", term, constant(low, kind)), _test("<=", term, constant(high, kind))])
+            return _test("not", _test("is_false", fits)) if column.nullable else fits
+        is_null = _test("is_null", _as_type(term, kind))
+        return _test("not", _test("is_null", is_null) if column.nullable else is_null)
+
+    columns, true = layout.schema.columns, constant(True)
+    stored = [
+        is_storable(each.term, columns[layout.indices[each.column]]) for each in write.shape.assignments
+    ]
+    assigned = {each.column: each.term for each in write.shape.assignments}
+
+    def on_new_row(term: Term, offset: int) -> Term:
+        if isinstance(term, Apply):
+            return Apply(term.op, tuple(on_new_row(each, offset) for each in term.args), term.type)
+        if isinstance(term, Parameter):
+            return Parameter(term.index + offset, term.type, term.many)
+        return _as_type(assigned.get(term.column, term), term.type)
+
+    for check in checks:
+        stored.append(_test("not", on_new_row(check.is_violated, len(parameters))))
+        parameters += check.parameters
+    # Conjuncts that cannot fail stay at the top level, where they select the access path.
+    plain: list[Term] = []
+    fallible: list[Term] = []
+    for term in conjuncts(write.shape.where):
+        (plain if is_total(term) else fallible).append(term)
+    is_accepted = _all(stored or [true])
+    if fallible:
+        is_accepted = _test("case", _all(fallible), is_accepted, true)
+    is_rejected = _test("is_null", _test("or", is_accepted, constant(None)))
+    return Guard(layout, _all([*plain, is_rejected]), tuple(parameters), write.ranges)
+
+
+def _as_type(term: Term, kind: DataType) -> Term:
+    return term if term.type is kind else Apply("cast", (term,), kind)
+
+
+def _test(op: str, *args: Term) -> Term:
+    return Apply(op, args, DataType.BOOL)
+
+
+def _all(terms: Sequence[Term]) -> Term:
+    return terms[0] if len(terms) == 1 else _test("and", *terms)
