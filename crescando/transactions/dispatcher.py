@@ -207,7 +207,7 @@ class TransactionDispatcher(Dispatcher):
 
     @contextmanager
     def large_change(
-        self, table: TableSchema, timeout_s: float, check: Callable[[], None]
+        self, table: TableSchema, timeout_s: float, check: Callable[[], None], *, takes_turn: bool
     ) -> Iterator[ForkedChange]:
         """Run a large statement in this thread, after the queued ones and before any others."""
         from crescando.transactions.forks.statement import forked_change
@@ -226,7 +226,7 @@ class TransactionDispatcher(Dispatcher):
                 if self._locker is not None:
                     self._locker.begin()
                     stack.callback(self._locker.end)
-                yield stack.enter_context(forked_change(work, table, timeout_s, check))
+                yield stack.enter_context(forked_change(work, table, timeout_s, check, takes_turn=takes_turn))
         finally:
             done.set_result(None)
 
@@ -673,12 +673,18 @@ class TransactionDispatcher(Dispatcher):
             self._locker.is_weak = True
 
     def write_steps(
-        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, has_keys: bool, is_partial: bool
+        self,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        *,
+        has_keys: bool,
+        is_partial: bool,
+        rows_max: int | None,
     ) -> Steps[list[WriteOutcome]]:
         """Execute the writes of requests on one table, for a caller that has this transaction to itself.
 
         Unlike `send`, this raises `SchemaChanged` instead of rebinding. Unless it `has_keys`, the values
-        in its identity columns have been generated. See also `Overlay.is_partial`.
+        in its identity columns have been generated. See also `Overlay.is_partial` and `Sender.rows_max`.
         """
         self.has_written, self._work.may_fork = True, False
         if is_partial:
@@ -689,15 +695,15 @@ class TransactionDispatcher(Dispatcher):
             if type(outcome) is not Request:
                 return [outcome]
             parts = [[outcome]]
-        steps = self._runner.run(None, parts, sources, True)
+        steps = self._runner.buffer(None, parts, sources, rows_max)
         return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
 
     def load_steps(
         self, parts: list[list[Request]], sources: Sequence[Rebindable]
     ) -> Steps[list[WriteOutcome]]:
-        """Like `write_steps`, for inserts that take the large path."""
+        """Like `write_steps`, for inserts that exceed a message."""
         self.has_written = True
-        steps = self._runner.write_large(parts, sources)
+        steps = self._runner.load(parts, sources)
         return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
 
     def truncate(self, tables: Sequence[TableSchema]) -> StatementFlight:
@@ -794,7 +800,7 @@ class TransactionDispatcher(Dispatcher):
         except TransactionTooLargeError:
             written = [each for each in self._work.overlays.values() if each.log]
             if not (
-                written and self._work.may_fork and (yield from self._work.spill(written, may_give_up=False))
+                written and self._work.may_fork and (yield from self._work.spill(written, takes_turn=True))
             ):
                 raise
         return (yield from complete(self._work, has_writes=True))
@@ -866,7 +872,7 @@ def _abandon(work: Workspace) -> None:
 
 
 def _spilling(work: Workspace, overlays: Sequence[Overlay]) -> Steps[list[Any]]:
-    return [(yield from work.spill(overlays, may_give_up=True))]
+    return [(yield from work.spill(overlays, takes_turn=False))]
 
 
 def _no_steps() -> Steps[list[Any]]:

@@ -28,6 +28,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.schema import TableSchema
+from crescando.transactions import write_paths
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 if TYPE_CHECKING:
@@ -41,16 +42,13 @@ BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
 WATCH_S = 0.02
 """Delay before an attempt's deadline is first checked."""
 
-STARVED_S = 1.0
-"""How long a statement on a long table retries its transaction before it becomes a merge, if it can."""
-
 _WHAT = "the transaction"
 _ADVICE = "read fewer rows, or raise timeout_s"
 
 
 def is_starved(home: Dispatcher, table_id: int, start_s: float, n_conflicts: int) -> bool:
     """Return whether other writes keep overtaking a statement that began at the monotonic time `start_s`."""
-    is_overdue = n_conflicts > 1 and time.monotonic() - start_s >= STARVED_S
+    is_overdue = n_conflicts > 1 and time.monotonic() - start_s >= write_paths.STARVED_S
     return is_overdue and table_id in home.backend.long_tables
 
 
@@ -132,14 +130,24 @@ class RetryPolicy:
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
             pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
-            obstacle = locked_table(self._home.backend.catalog(), str(failure))
-            if obstacle is not None and obstacle.stops_transactions:
+            if (obstacle := self._obstacle(str(failure))) is not None:
                 yield from self._await_change(obstacle)
                 return False
             self._home.backend.call_later(pause_s, partial(woken.set_result, None))
             yield woken
             return False
         return True
+
+    def _obstacle(self, reason: str) -> TableSchema | None:
+        """Return the table whose lock would also abort the next attempt."""
+        from crescando.transactions.commit.certification import locked_reason
+
+        catalog = self._home.backend.catalog()
+        if (table := locked_table(catalog, reason)) is not None:
+            return table if table.stops_transactions else None
+        # An application's function may choose other rows, but a statement does not.
+        fenced = () if self._replans else (each for each in catalog.values() if each.fence is not None)
+        return next((each for each in fenced if reason.startswith(locked_reason(each))), None)
 
     def _await_change(self, table: TableSchema) -> Steps[None]:
         """Wait for a lock that would abort every attempt, and so have a turn before the next one."""

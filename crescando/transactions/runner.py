@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -41,10 +40,9 @@ from crescando.transactions.buffer.row_statements import ByKey, row_statement
 from crescando.transactions.commit.certification import validate_read_only
 from crescando.transactions.locks.locking_reads import read_locked
 from crescando.transactions.locks.table_locks import LockMode
-from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.versions import bound_to, is_equivalent
 from crescando.transactions.workspace import Workspace, schema_conflict
-from crescando.transactions.write_paths import LargeWriteError
+from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 V = TypeVar("V")
 
@@ -182,7 +180,7 @@ class StatementRunner:
             overlay, parts = self._redirected(overlay, parts)
         schema, is_write = parts[0][0].schema, parts[0][0].shape.kind is not Kind.READ
         assert schema is not None
-        run = self.write_by_size if is_write else self.run
+        run = self.write if is_write else self.run
         try:
             if overlay is not None and self._work.overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
@@ -191,10 +189,10 @@ class StatementRunner:
             return (yield from run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
             catalog = yield from self._changed_catalog(error, schema, overlay)
-        # Without a snapshot, a locking transaction follows any number of changes, as by a series of loads.
-        follows_changes = self._locker is not None and self._sender.snapshot is None
+        # Without a snapshot, a transaction follows any number of changes, as by a series of large writes.
+        follows_changes = self._sender.snapshot is None
         while True:
-            while follows_changes and parts[0][0].shape.kind is not Kind.READ:
+            while follows_changes and self._locker is not None and parts[0][0].shape.kind is not Kind.READ:
                 if (current := catalog.get(schema.name)) is None or not current.stops_transactions:
                     break
                 yield from self._work.table_locks.await_writable(current)
@@ -223,49 +221,54 @@ class StatementRunner:
             return None, [list(map(self._work.redirected, each)) for each in parts]
         return overlay if overlay in self._work.overlays.values() else None, parts
 
-    def write_by_size(
+    def write(
         self, overlay: Overlay | None, parts: list[list[Request]], sources: Sequence[Rebindable], _: bool
     ) -> Steps[list[Any]]:
-        """Like `run`, for a write that may need the large path; see `write_paths`."""
+        """Like `run`, for a write. It is buffered or staged, as `write_paths` chooses."""
         work, first = self._work, parts[0][0]
         assert first.schema is not None
         if (buffered := work.overlays.get(first.schema.name)) is not None and buffered.is_overgrown:
-            yield from work.spill([buffered], may_give_up=True)
+            yield from work.spill([buffered], takes_turn=False)
             overlay, parts = self._redirected(overlay, parts)
         is_single = len(parts) == len(parts[0]) == 1 and not (first.shape.columns or first.numbered)
         if not is_single and (not write_paths.is_large_insert(parts) or depends_on_rows(first)):
             may_be_divided = len(parts) > 1 and getattr(sources[0], "may_be_divided", False)
-            return (
-                yield from self._small(
-                    overlay, parts, sources, write_paths.LARGE_ROWS if may_be_divided else None
-                )
-            )
-        if is_single and not (
-            work.backend.long_tables and (yield from write_paths.is_estimated_large(work.home, parts[0][0]))
-        ):
-            try:
-                return (yield from self._small(overlay, parts, sources, write_paths.LARGE_ROWS))
-            except LargeWriteError:
-                pass
-        return (yield from self.write_large(parts, sources))
+            rows_max = write_paths.LARGE_ROWS if may_be_divided else None
+            return (yield from self.buffer(overlay, parts, sources, rows_max))
+        is_busy = write_paths.is_busy(work.catalog(), first.schema, inserts=not is_single)
+        if is_single:
+            may_be_long = work.backend.long_tables and not is_busy
+            n_rows = (yield from write_paths.estimated_rows(work.home, parts[0][0])) if may_be_long else None
+            facts = WriteFacts(Form.MATCHED, True, n_rows, is_table_busy=is_busy)
+        else:
+            n_rows, can_stage = write_paths.count_rows(parts), _can_load(first, sources[0])
+            facts = WriteFacts(Form.BOUND, True, n_rows, can_stage=can_stage, is_table_busy=is_busy)
+        return (yield from self._follow_routes(facts, overlay, parts, sources))
 
-    def write_large(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
-        """Write on the large path or, if that is busy or cannot take the statement, on the small one."""
-        if depends_on_rows(parts[0][0]):
-            return (yield from self.run(None, parts, sources, True))
-        for may_give_up in (write_paths.count_rows(parts) <= write_paths.BUSY_ROWS, False):
-            try:
-                return (yield from self._large(parts, sources, may_give_up=may_give_up))
-            except BusyTableError:
-                with suppress(LargeWriteError):
-                    return (
-                        yield from self._small(*self._redirected(None, parts), sources, write_paths.BUSY_ROWS)
-                    )
-            except UnmergeableError:
-                break
-        return (yield from self.run(*self._redirected(None, parts), sources, True))
+    def load(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
+        """Like `write`, for inserts that exceed a message."""
+        facts = WriteFacts(Form.BOUND, True, fits_message=False, can_stage=_can_load(parts[0][0], sources[0]))
+        return self._follow_routes(facts, None, parts, sources)
 
-    def _small(
+    def _follow_routes(
+        self,
+        facts: WriteFacts,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+    ) -> Steps[list[Any]]:
+        prefetched = [overlay]
+
+        def attempt(choice: Choice) -> Steps[list[Any]]:
+            own = prefetched.pop() if prefetched else None
+            if choice.route is Route.STAGED:
+                return self._stage(parts, sources, takes_turn=choice.is_last)
+            own, current = (own, parts) if self._work.forks is None else self._redirected(own, parts)
+            return self.buffer(own, current, sources, None if choice.is_last else choice.rows_max)
+
+        return write_paths.follow_routes(facts, attempt)
+
+    def buffer(
         self,
         overlay: Overlay | None,
         parts: list[list[Request]],
@@ -279,8 +282,8 @@ class StatementRunner:
         finally:
             self._sender.rows_max = None
 
-    def _large(
-        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, may_give_up: bool
+    def _stage(
+        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, takes_turn: bool
     ) -> Steps[list[Any]]:
         from crescando.transactions.forks.statement import in_worker
         from crescando.transactions.forks.writes import write_large
@@ -289,17 +292,13 @@ class StatementRunner:
         assert table is not None
         if work.home.backend is not work.home.unordered.backend:
             yield work.home.order.barrier()
-        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
-        if not getattr(sources[0], "checks_skipped_rows", True) and table.is_constrained:
-            raise UnmergeableError
-        write = partial(write_large, parts=parts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
+        write = partial(
+            write_large, parts=parts, skips_duplicates=getattr(sources[0], "skips_duplicates", False)
+        )
         try:
-            return (yield from in_worker(work, table, write))
+            return (yield from in_worker(work, table, write, takes_turn=takes_turn))
         except TableChangedError:
             raise SchemaChanged from None
-        except (StatementError, RowsRejectedError) as error:
-            error._is_confirmed = True  # The fork has changed the catalog, but has not caused the error.
-            raise
 
     def _changed_catalog(
         self, error: Exception, schema: TableSchema, overlay: Overlay | None
@@ -479,22 +478,27 @@ class StatementRunner:
 
     def truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
         """Empty all of the tables, or none."""
-        self._sender.rows_max = write_paths.LARGE_ROWS
-        try:
-            if not any(write_paths.may_be_long(self._work.home, each) for each in tables):
-                with suppress(LargeWriteError):
-                    return (yield from self._truncate_small(tables))
-        finally:
-            self._sender.rows_max = None
-        from crescando.transactions.forks.statement import in_worker
-        from crescando.transactions.forks.writes import truncate_large
 
-        with suppress(UnmergeableError):
-            yield from in_worker(self._work, tables[0], partial(truncate_large, tables=tables))
-            return [None]
-        return (yield from self._truncate_small(tables))
+        def attempt(choice: Choice) -> Steps[list[Any]]:
+            if choice.route is Route.STAGED:
+                from crescando.transactions.forks.statement import in_worker
+                from crescando.transactions.forks.writes import truncate_large
 
-    def _truncate_small(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
+                yield from in_worker(
+                    self._work, tables[0], partial(truncate_large, tables=tables), takes_turn=True
+                )
+                return [None]
+            self._sender.rows_max = None if choice.is_last else choice.rows_max
+            try:
+                return (yield from self._truncate_buffered(tables))
+            finally:
+                self._sender.rows_max = None
+
+        is_large = any(write_paths.may_be_long(self._work.home, each) for each in tables)
+        facts = WriteFacts(Form.MATCHED, True, write_paths.rows_if(is_large=is_large))
+        return (yield from write_paths.follow_routes(facts, attempt))
+
+    def _truncate_buffered(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
         self._blind.clear()
         marks: dict[Overlay, Mark] = {}
         try:
@@ -517,6 +521,13 @@ class StatementRunner:
         for overlay in marks:
             overlay.is_used = True
         return [None]
+
+
+def _can_load(insert: Request, source: Rebindable) -> bool:
+    """A load checks the constraints even of the rows that it skips, and cannot look at existing ones."""
+    assert insert.schema is not None
+    checks_all = getattr(source, "checks_skipped_rows", True) or not insert.schema.is_constrained
+    return checks_all and not depends_on_rows(insert)
 
 
 def has_identities(parts: list[list[Request]]) -> bool:

@@ -148,15 +148,13 @@ class Workspace:
         """See `ForkedTables.redirected`."""
         return request if self.forks is None else self.forks.redirected(request)
 
-    def spill(self, overlays: Sequence[Overlay], *, may_give_up: bool) -> Steps[bool]:
+    def spill(self, overlays: Sequence[Overlay], *, takes_turn: bool) -> Steps[bool]:
         """Move the writes of some tables to forks; return False if they must stay in the client."""
         from crescando.transactions.forks.statement import in_worker
 
         tables = [each.layout.schema for each in overlays]
         try:
-            yield from in_worker(
-                self, tables[0], lambda change: change.forked(tables, may_give_up=may_give_up)
-            )
+            yield from in_worker(self, tables[0], lambda change: change.forked(tables), takes_turn=takes_turn)
         except UnmergeableError:
             for each in overlays:
                 each.spill_rows = 2 * each.spill_rows + 1
@@ -167,7 +165,9 @@ class Workspace:
         """See `ForkedChange.verify_all_rows`."""
         from crescando.transactions.forks.statement import in_worker
 
-        return in_worker(self, self.catalog()[table], lambda change: change.verify_all_rows(table, key))
+        return in_worker(
+            self, self.catalog()[table], lambda change: change.verify_all_rows(table, key), takes_turn=True
+        )
 
     def take_snapshot(self) -> Steps[None]:
         """Take the first snapshot, or a later one in which all reads so far must have the same results."""
@@ -276,11 +276,12 @@ class Workspace:
         """Wait if another transaction's fence would stop the commit of some writes to one table.
 
         Raises `SchemaChanged` after a wait. The rows that a transaction with row locks has written need
-        no test here, since they have locks.
+        no test here, since they have locks. Only the commit observes `Fence.reserved`.
         """
         table = writes[0].schema
         assert table is not None
-        passage = passage_for(self.home, writes, compares=not self.rounds.locks.sees_implicit(table))
+        compares = not self.rounds.locks.sees_implicit(table)
+        passage = passage_for(self.home, writes, compares=compares, unreserved=[table.id])
         if self.sender.snapshot is None and (passage is None or not (yield from passage.is_open(self.home))):
             yield from self.table_locks.await_writable(table)
             raise SchemaChanged
@@ -313,6 +314,18 @@ class Workspace:
                     raise
                 self.blind.clear()
                 carry_over(overlay, layout_of(self.home, new))
+
+    def follow_versions(self) -> bool:
+        """Bind the overlays to new versions of their tables; return False unless all are equivalent."""
+        if self.sender.snapshot is not None or (self.draft is not None and self.draft.catalog.stored):
+            return False
+        catalog = self.catalog()
+        changed = [x for name, x in self.overlays.items() if catalog.get(name) != x.layout.schema]
+        if not all(is_equivalent(x.layout.schema, catalog.get(x.layout.schema.name)) for x in changed):
+            return False
+        for each in changed:
+            self.overlay_of(catalog[each.layout.schema.name])
+        return bool(changed)
 
     def check_schema(self, request: Request) -> None:
         """Raise `SchemaChanged` if the snapshot has another version of a request's table."""

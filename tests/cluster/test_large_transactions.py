@@ -27,8 +27,8 @@ from crescando.spec import ClusterSpec
 from crescando.transactions import write_paths
 from crescando.transactions.commit import fences, passage
 from crescando.transactions.drafts.rows import FLUSHED_MAX
-from crescando.transactions.forks import idleness, row_locks
 from crescando.transactions.forks.statement import ForkedChange
+from crescando.transactions.locks import implicit
 from tests.cluster.test_large_writes import eventually, statements
 from tests.cluster.test_merges import JOINED, filled, is_tidy, one
 from tests.scale import quick_cases, scaled
@@ -277,15 +277,13 @@ def test_an_idle_transaction_ends_when_another_waits(store, statement):
 
 
 @quick_cases(every=2)
-@pytest.mark.parametrize("ending", ["idle", "closed", "forgotten"])
-def test_an_abandoned_transaction_frees_its_fork(store, monkeypatch, ending):
+@pytest.mark.parametrize("ending", ["closed", "forgotten"])
+def test_an_abandoned_transaction_frees_its_fork(store, ending):
     session = store.session("abandoned")
     tx = session.begin()
     tx.sql(ODD)
     assert has_fork(store)
-    if ending == "idle":
-        monkeypatch.setattr(idleness, "UNWANTED_FACTOR", 0.01)
-    elif ending == "closed":
+    if ending == "closed":
         session.close()
     else:
         del tx
@@ -484,7 +482,7 @@ def test_a_fence_with_too_many_predicates_covers_all_rows(store, pool, monkeypat
 
 
 def test_rows_stay_locked_after_their_examination_is_forgotten(store, monkeypatch):
-    monkeypatch.setattr(row_locks, "EXAMINED_MAX", 2)
+    monkeypatch.setattr(implicit, "EXAMINED_MAX", 2)
     locking = "SELECT n FROM t WHERE id = ? FOR UPDATE NOWAIT"
     with store.begin(locks=True) as tx:
         tx.sql(ODD)

@@ -13,6 +13,7 @@ import crescando
 from crescando.cli.elastic import _format_statements
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.execution.write_sizes import PIPELINED_MAX
+from crescando.client.locks.table import LockTable
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.survey import Survey
@@ -323,9 +324,8 @@ def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
         assert max(len(each.args[2]) for each in steps.call_args_list) == 128
 
 
-@pytest.mark.parametrize("is_patient", [True, False])
-def test_a_large_write_waits_for_row_locks_or_else_takes_its_own(commits, monkeypatch, is_patient):
-    monkeypatch.setattr("crescando.transactions.locks.table_locks.PATIENCE_S", 120 if is_patient else 0.01)
+@pytest.mark.parametrize("held", [1, 2])
+def test_a_large_write_waits_only_for_the_locks_of_its_rows(commits, held):
     with all_large(), crescando.open(dialect="postgres", timeout_s=120) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
         store.sql("INSERT INTO t VALUES (1, 1), (2, 1), (3, 1)")
@@ -334,21 +334,16 @@ def test_a_large_write_waits_for_row_locks_or_else_takes_its_own(commits, monkey
         for each in sessions:
             each.locking.is_default = True
         holder.sql("BEGIN ISOLATION LEVEL READ COMMITTED")
-        holder.sql("UPDATE t SET n = 2 WHERE id = 1")
+        holder.sql("UPDATE t SET n = 2 WHERE id = $1", [held])
         update = updater.sql_nowait("UPDATE t SET n = n + 10 WHERE id > 1")
-        if is_patient:
-            time.sleep(0.2)
+        if held == 2:
+            eventually(lambda: LockTable.of(store._dispatcher).all_waits())
+            passer.sql("UPDATE t SET n = n WHERE id = 1")
             assert not update.done()
         else:
             update.result()
-        for statement in (
-            "BEGIN ISOLATION LEVEL READ COMMITTED",
-            "UPDATE t SET n = n + 5 WHERE id = 3",
-            "COMMIT",
-        ):
-            passer.sql(statement)
         holder.sql("COMMIT")
-        assert (update.result().affected, total(store), commits.called) == (2, 29, is_patient)
+        assert (update.result().affected, total(store), commits.called) == (2, 24, True)
 
 
 @pytest.mark.parametrize("kind", ["BIGINT", "TEXT"])

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.client.locks.table import LockTable
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.errors import (
     ConflictError,
@@ -282,7 +283,7 @@ def test_the_size_of_a_statement_does_not_change_its_outcome(definition, stateme
     ["UPDATE t SET id = -id - 1 WHERE n = 0 AND id % 100 = 1", f"{JOINED} AND t.n = 0 AND id % 100 = 1"],
 )
 def test_a_starved_statement_becomes_a_merge(merges, monkeypatch, statement):
-    monkeypatch.setattr("crescando.transactions.retry.STARVED_S", 0.0)
+    monkeypatch.setattr("crescando.transactions.write_paths.STARVED_S", 0.0)
     commit, keys = TransactionDispatcher.commit_steps, count(1, 100)
     with crescando.open() as store:
         other = filled(store).session("other")
@@ -332,8 +333,8 @@ def test_replacing_and_ignoring_do_not_depend_on_the_size(definition, action, me
     assert merges.call_count == 4
 
 
-def test_a_transaction_conflicts_only_with_what_a_merge_has_fenced():
-    with crescando.open() as store, ThreadPoolExecutor(1) as pool:
+def test_a_transaction_waits_for_a_merge_and_conflicts_only_with_its_rows():
+    with crescando.open() as store, ThreadPoolExecutor(3) as pool:
         during, after = filled(store).session("during").begin(), store.session("after").begin()
         during.sql("UPDATE t SET visits = 1 WHERE id = 1")
         after.sql("UPDATE t SET visits = 1 WHERE id = 2")
@@ -342,12 +343,13 @@ def test_a_transaction_conflicts_only_with_what_a_merge_has_fenced():
             large = pool.submit(store.sql, JOINED)
             assert reached.wait(60)
             during.commit()
-            with (
-                pytest.raises(ConflictError, match="locked by a large write"),
-                store.session("late").begin() as late,
-            ):
-                late.sql("UPDATE t SET n = 1 WHERE id = 1")
+            merged, unrelated = (store.session(name).begin() for name in ("merged", "unrelated"))
+            merged.sql("UPDATE t SET n = 1 WHERE id = 1")
+            unrelated.sql("DELETE FROM t WHERE id = 4")
+            commits = [pool.submit(each.commit) for each in (merged, unrelated)]
+            eventually(lambda: len(LockTable.of(merged._dispatcher).all_waits()) == 1)
         large.result()
+        assert [type(each.exception()) for each in commits] == [ConflictError, type(None)]
         with pytest.raises(ConflictError):
             after.commit()
         assert store.sql("SELECT id FROM t WHERE visits = 1").rows() == [(1,)]

@@ -35,6 +35,7 @@ from crescando.errors import (
 from crescando.memory.pool import POOL
 from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
+from crescando.transactions import write_paths
 from crescando.transactions.buffer import overlay
 from tests.tiny_pages import tiny_pages
 
@@ -363,7 +364,7 @@ def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeyp
     update = "UPDATE t SET id = id RETURNING id"
     with dbapi.connect(embedded) as connection:
         assert len(connection.cursor().execute(update).fetchall()) == len(ROWS)
-    monkeypatch.setattr(overlay, "CHANGED_MAX", len(ROWS) - 1)
+    monkeypatch.setattr(write_paths, "CHANGED_MAX", len(ROWS) - 1)
     monkeypatch.setattr(overlay.Overlay, "_rows_of", None)
     with dbapi.connect(embedded) as connection, pytest.raises(dbapi.OperationalError, match="at most"):
         connection.cursor().execute(update)

@@ -10,8 +10,8 @@ import crescando
 from crescando.errors import TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
+from crescando.transactions import write_paths
 from crescando.transactions.atomic import returned_size
-from crescando.transactions.buffer import overlay
 from crescando.transactions.merging.errors import UnmergeableError
 from crescando.transactions.merging.merge import LargeChange
 
@@ -80,7 +80,7 @@ WRITES = {
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_a_large_result_is_returned_or_nothing_changes(store, monkeypatch, verdicts, write):
     with monkeypatch.context() as patched:
-        patched.setattr(overlay, "CHANGED_MAX", 100)
+        patched.setattr(write_paths, "CHANGED_MAX", 100)
         patched.setattr(LargeChange, "require_support", Mock(side_effect=UnmergeableError))
         with pytest.raises(TransactionTooLargeError, match=r"table 't'.*was refused; write fewer"):
             write(store)
@@ -133,7 +133,7 @@ def test_pipelined_writes_are_measured_together(store, verdicts, returning):
 
 @pytest.mark.parametrize("is_insert", [False, True])
 def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, verdicts, is_insert):
-    monkeypatch.setattr(overlay, "CHANGED_MAX", 100)
+    monkeypatch.setattr(write_paths, "CHANGED_MAX", 100)
     table = store.table("t")
     table.prepare_delete("n = ?", returning="body").many([[-1]] * 50)
     if is_insert:

@@ -239,7 +239,7 @@ def test_a_large_write_changes_only_the_rows_that_it_found(store, monkeypatch):
 def test_without_forks_a_large_write_and_a_truncation_are_validated_as_statements(store, monkeypatch):
     monkeypatch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
     monkeypatch.setattr(write_paths, "LARGE_ROWS", 3)
-    monkeypatch.setattr(locking_overlay, "LISTED_MAX", 3)
+    monkeypatch.setattr(write_paths, "LISTED_ROWS", 3)
     monkeypatch.setattr(locker, "LOCKS_MAX", 5)
     with store.begin(locks=True) as tx:
         tx.sql("UPDATE accounts SET euro = 1 WHERE id = 7")

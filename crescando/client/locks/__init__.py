@@ -2,5 +2,5 @@
 
 A commit still validates what its locks protect, and lists them for `roles.storage.lock_history`.
 
-Reading order: state, table, requester, locker, implicit, questions, foreign.
+Reading order: state, table, requester, locker, implicit, questions, foreign, fence_holders.
 """

@@ -73,10 +73,11 @@ class LockAnswer(msgspec.Struct, frozen=True, array_like=True):
     covered: Sequence[tuple[int, LockStrength, bool]] = ()
 
 
-_encode = msgspec.msgpack.encode
+encode = msgspec.msgpack.encode
 
 
-def _question_in(question: Question) -> LockQuestion:
+def question_in(question: Question) -> LockQuestion:
+    """Decode the body of a question."""
     asked = msgspec.msgpack.decode(question.body, type=LockQuestion)
     return replace(asked, names=list(map(_restored, asked.names)), keys=list(map(_restored_key, asked.keys)))
 
@@ -96,12 +97,13 @@ def _restored_key(values: Key) -> Key:
     return tuple([each if each == each else math.nan for each in values])
 
 
-def _ask(
-    locker: Asker, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
+def ask(
+    questions: Questions, topic: str, question: LockQuestion, clients: Sequence[ProcessId]
 ) -> Steps[dict[ProcessId, LockAnswer]]:
+    """Return the answers of those among some clients that have one."""
     if not clients:
         return {}
-    yield (asked := locker.questions.ask(topic, _encode(question), clients))
+    yield (asked := questions.ask(topic, encode(question), clients))
     return {client: msgspec.msgpack.decode(body, type=LockAnswer) for client, body in asked.result().items()}
 
 
@@ -122,7 +124,7 @@ def local_locks(state: LockState, table_id: int, without: object) -> Locks:
 def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
     """Return the row locks that all other transactions hold in a table."""
     clients = yield from locker.sharers(table)
-    answers = yield from _ask(locker, _LOCKS, LockQuestion(table, locker.number), clients)
+    answers = yield from ask(locker.questions, _LOCKS, LockQuestion(table, locker.number), clients)
     locks = local_locks(locker.questions.state, table, locker)
     for client, answer in answers.items():
         for name, number, strength in answer.locks:
@@ -131,9 +133,9 @@ def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
 
 
 def _on_locks(state: LockState, question: Question, answer: Answering) -> None:
-    locks = local_locks(state, _question_in(question).table, None)
+    locks = local_locks(state, question_in(question).table, None)
     listed = [(name, cast("Holder", x).number, held) for name in locks for x, held in locks[name].items()]
-    answer(_encode(LockAnswer(locks=listed)))
+    answer(encode(LockAnswer(locks=listed)))
 
 
 # Whether locked rows have been written.
@@ -144,7 +146,9 @@ def only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[K
     if not rows:
         return []
     question = LockQuestion(rows[0][0][0], locker.number, *zip(*rows, strict=True))
-    answers = yield from _ask(locker, _WRITTEN, question, (yield from locker.sharers(question.table)))
+    answers = yield from ask(
+        locker.questions, _WRITTEN, question, (yield from locker.sharers(question.table))
+    )
     states = [_states(locker.questions.state, rows, locker), *(each.states for each in answers.values())]
     return [key for (_, key), *own in zip(rows, *states, strict=True) if False in own and True not in own]
 
@@ -157,16 +161,15 @@ def _states(state: LockState, rows: Iterable[tuple[Name, Key]], without: object)
             holders = [
                 cast("ClientHolder", x) for x in state.queues.holders.get(name, ()) if x is not without
             ]
-            implicit = state.implicit.get(name[0])
-            is_written = implicit is not None and implicit.holder in holders
+            is_written = any(each.holder in holders for each in state.implicit.get(name[0], ()))
             is_written = is_written or any(key in each.written.get(name[0], ()) for each in holders)
             states.append(is_written if holders else None)
     return states
 
 
 def _on_written(state: LockState, question: Question, answer: Answering) -> None:
-    asked = _question_in(question)
-    answer(_encode(LockAnswer(states=_states(state, zip(asked.names, asked.keys, strict=True), None))))
+    asked = question_in(question)
+    answer(encode(LockAnswer(states=_states(state, zip(asked.names, asked.keys, strict=True), None))))
 
 
 # Implicit locks.
@@ -175,17 +178,20 @@ def _on_written(state: LockState, question: Question, answer: Answering) -> None
 def examine_everywhere(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
     """Have the implicit locks on some names made explicit, here and in some other clients."""
     state, coverage = locker.questions.state, Coverage()
-    implicit = state.implicit.get(names[0][0])
-    if implicit is not None and implicit.holder is not cast("object", locker):
-        coverage = yield from implicit.examine(locker, names)
+    for each in state.implicit_besides(locker, names[0][0]):
+        _unite(coverage, (yield from each.examine(locker, names)))
     _add_unrecorded(state, names, locker, coverage)
-    answers = yield from _ask(locker, _EXAMINE, LockQuestion(names[0][0], locker.number, names), clients)
+    answers = yield from ask(
+        locker.questions, _EXAMINE, LockQuestion(names[0][0], locker.number, names), clients
+    )
     for answer in answers.values():
-        for at, strength, is_explicit in answer.covered:
-            coverage[names[at]] = max(
-                (strength, is_explicit), coverage.get(names[at], (strength, is_explicit))
-            )
+        _unite(coverage, {names[at]: (strength, is_explicit) for at, strength, is_explicit in answer.covered})
     return coverage
+
+
+def _unite(coverage: Coverage, further: Coverage) -> None:
+    for name, found in further.items():
+        coverage[name] = max(found, coverage.get(name, found))
 
 
 def _add_unrecorded(state: LockState, names: Sequence[Name], requester: object, coverage: Coverage) -> None:
@@ -193,28 +199,28 @@ def _add_unrecorded(state: LockState, names: Sequence[Name], requester: object, 
     with state.mutex:
         strongest = state.queues.restate(names, requester)
     state.wake()
-    for name, strength in strongest.items():
-        coverage[name] = max((strength, True), coverage.get(name, (strength, True)))
+    _unite(coverage, {name: (strength, True) for name, strength in strongest.items()})
 
 
 def _on_examine(state: LockState, question: Question, answer: Answering) -> None:
-    asked = _question_in(question)
+    asked = question_in(question)
 
     def finish(coverage: Coverage) -> None:
         _add_unrecorded(state, asked.names, None, coverage)
         covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
-        answer(_encode(LockAnswer(covered=covered)))
+        answer(encode(LockAnswer(covered=covered)))
 
-    def steps(implicit: ImplicitLocks) -> Steps[None]:
+    def steps(implicit: Sequence[ImplicitLocks]) -> Steps[None]:
         coverage: Coverage = {}
         try:
-            # It fails if the holder has ended. Validation covers any other cause.
-            with suppress(CrescandoError):
-                coverage = yield from implicit.examine((question.client, asked.holder), asked.names)
+            for each in implicit:
+                # It fails if the holder has ended. Validation covers any other cause.
+                with suppress(CrescandoError):
+                    _unite(coverage, (yield from each.examine((question.client, asked.holder), asked.names)))
         finally:
             finish(coverage)
 
-    if (implicit := state.implicit.get(asked.table)) is None:
-        finish({})
+    if implicit := state.implicit.get(asked.table):
+        implicit[0].spawn(steps(implicit))
     else:
-        implicit.spawn(steps(implicit))
+        finish({})

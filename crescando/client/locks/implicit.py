@@ -51,8 +51,7 @@ class LateExamination:
     def _has_local_cause(self, taken: Sequence[Name]) -> bool:
         """Return whether a transaction of this client may have a lock that the manager does not know."""
         state, locker = self._locker.questions.state, cast("Holder", self._locker)
-        implicit = state.implicit.get(self._names[0][0])
-        if implicit is not None and implicit.holder is not locker:
+        if state.implicit_besides(locker, self._names[0][0]):
             return True
         with state.mutex:
             return any(state.queues.blockers(locker, name, self._strength) for name in taken)

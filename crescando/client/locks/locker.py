@@ -245,6 +245,9 @@ class Locker(Requester):
             self._undo.append((self.held, name, self.held.get(name)))
         self.held[name] = strength
         self.table.writers[self] = None
+        if self.table.implicit:
+            for each in self.table.implicit_besides(self, name[0]):
+                each.on_locked(name)
 
     def record_table(self, table: int, mode: LockMode) -> None:
         """See `Holder.record_table`."""
@@ -308,7 +311,7 @@ class Locker(Requester):
             if table.logging:
                 table.logging.pop(self, None)
             if table.implicit:
-                table.implicit = {x: each for x, each in table.implicit.items() if each.holder is not self}
+                table.drop_implicit(self, table.implicit)
             if not (names or self.tables or self.wait or self._outcome or self.number):
                 return
             requests = self._requests() if self.wait or self.number else ()

@@ -95,8 +95,8 @@ class Requester(ClientHolder):
 
         Implicit locks count as a multiple of the others, so that a search soon passes them.
         """
-        n_locks, implicit = self._queues.counts.get(table, 0), self.table.implicit.get(table)
-        has_implicit = implicit is not None and implicit.holder is not self
+        n_locks = self._queues.counts.get(table, 0)
+        has_implicit = bool(self.table.implicit and self.table.implicit_besides(self, table))
         if self.is_central(table):
             reply = self.table.replies.get(table, Granted(0))
             n_locks, has_implicit = 2 * reply.n_locked + 8, has_implicit or bool(reply.examiners)
@@ -311,9 +311,12 @@ class Requester(ClientHolder):
             if not self._is_closed:
                 self.table.logging[self] = tables
 
-    def await_logged(self, lock: LoggedLock, table: TableSchema | None = None) -> Steps[None]:
-        """Wait for a lock in the Config, which may be that of a `table`."""
-        wait = LoggedWait(self, lock, since_s=time.monotonic(), context=Waiter(table=table))
+    def await_logged(
+        self, lock: LoggedLock, table: TableSchema | None = None, *, wants_rows: bool = True
+    ) -> Steps[None]:
+        """Wait for a lock in the Config, which may be that of a `table`; see `Waiter`."""
+        waiter = Waiter(table=table, wants_rows=wants_rows)
+        wait = LoggedWait(self, lock, since_s=time.monotonic(), context=waiter)
         with self.table.mutex:
             self._begin(wait, self._settings.timeout_s)
         yield from self._await(wait)
@@ -358,13 +361,12 @@ class Requester(ClientHolder):
         yield from self.acquire(marker, LockStrength.KEY_SHARE)
         with self.table.mutex:
             if not self._is_closed:
-                self.table.implicit[table] = locks
+                self.table.implicit[table] = (*self.table.implicit.get(table, ()), locks)
 
     def drop_implicit(self, table: int) -> None:
         """Undo `hold_implicit`."""
         with self.table.mutex:
-            if (known := self.table.implicit.get(table)) is not None and known.holder is self:
-                del self.table.implicit[table]
+            self.table.drop_implicit(self, [table])
         self.weaken({marker_of(table): None})
 
     def receive(self, name: Name, strength: LockStrength) -> bool:
@@ -390,9 +392,10 @@ class Requester(ClientHolder):
                 self._received = self._received.difference(names)
 
     def _unexamined_by(self, name: Name) -> ImplicitLocks | None:
-        implicit = self.table.implicit.get(name[0])
-        is_free = implicit is None or implicit.holder is self or not name[1] or name in implicit.examined
-        return None if is_free else implicit
+        for each in self.table.implicit.get(name[0], ()) if name[1] else ():
+            if each.holder is not self and name not in each.examined:
+                return each
+        return None
 
     def examine(self, names: Sequence[Name]) -> Steps[None]:
         """Make the implicit locks of others on some names of one table explicit, for `try_acquire`."""

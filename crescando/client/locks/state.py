@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
+from weakref import WeakSet
 
 from msgspec import Struct
 
@@ -115,6 +116,8 @@ class Waiter:
         The manager's, if that has decided the request.
     table : TableSchema or None
         The one whose lock in the Config it waits for.
+    wants_rows : bool
+        Whether it needs rows of that lock's holder, which is then aborted if it is idle.
     """
 
     done: Promise[None] = field(default_factory=Promise)
@@ -123,10 +126,11 @@ class Waiter:
     row: LockedRow | None = None
     reply: Granted | None = None
     table: TableSchema | None = None
+    wants_rows: bool = True
 
 
 class ImplicitLocks(Protocol):
-    """The implicit locks of a `holder` in one table; see `transactions.forks.row_locks`.
+    """The implicit locks of a `holder` in one table; see `transactions.locks.implicit`.
 
     While its client grants the table's locks, another transaction can lock only the `examined` names.
     """
@@ -139,6 +143,25 @@ class ImplicitLocks(Protocol):
     def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
         """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`."""
 
+    def on_locked(self, name: Name) -> None:
+        """Record that a transaction has taken a lock. The caller holds the mutex."""
+
+    def spawn(self, steps: Steps[None]) -> None:
+        """Run steps outside the store's thread."""
+
+
+class FenceHolder(Protocol):
+    """A transaction that fences tables for its large writes; see `fence_holders`."""
+
+    def has_fenced(self, table: int) -> bool:
+        """Return whether it holds a table."""
+
+    def has_written(self, table: int, names: Sequence[Name]) -> Steps[bool]:
+        """Return whether a completed statement may have written one of some rows without changing it."""
+
+    def await_statement(self) -> Steps[bool]:
+        """Wait for its running large statement, and return whether there was one."""
+
     def spawn(self, steps: Steps[None]) -> None:
         """Run steps outside the store's thread."""
 
@@ -149,16 +172,34 @@ class LockState:
     Attributes
     ----------
     implicit : dict
-        By table, the implicit locks of one of its transactions.
+        By table, the implicit locks of its transactions and statements.
+    fence_holders : set
+        Its transactions that have large writes.
     logging : dict
         The holders that can have locks in the Config, each with a live view of those tables' ids.
     """
 
     def __init__(self, backend: LockLink) -> None:
         self.backend, self.mutex, self.queues = backend, new_mutex(), LockDelegate()
-        self.implicit: dict[int, ImplicitLocks] = {}
+        self.implicit: dict[int, tuple[ImplicitLocks, ...]] = {}
+        self.fence_holders = WeakSet[FenceHolder]()
         self.logging: dict[Holder, Container[int]] = {}
         self.queues.owner_of = self.owner_of
+
+    def implicit_besides(self, holder: object, table: int) -> list[ImplicitLocks]:
+        """Return the implicit locks of all other holders in a table."""
+        return [each for each in self.implicit.get(table, ()) if each.holder is not holder]
+
+    def drop_implicit(self, holder: object, tables: Iterable[int]) -> None:
+        """Remove a holder's implicit locks. The caller holds the mutex."""
+        for table in list(tables):
+            others = self.implicit_besides(holder, table)
+            if not others:
+                self.implicit.pop(table, None)
+            elif len(others) < len(self.implicit[table]):
+                self.implicit[table] = tuple(others)
+                for each in others:  # They may now receive a lock that the holder had.
+                    each.examined = set()
 
     def owner_of(self, table: int) -> Holder | None:
         """Return the holder whose transaction has locked a table in the Config."""

@@ -21,6 +21,7 @@ from crescando._signals import has_interrupted
 from crescando._threads import Future
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
@@ -98,6 +99,7 @@ class LockTable(LockState):
         self._is_ticking = self._is_probing = False
         self._reported_s = 0.0
         answer_for_locks(self.questions)
+        answer_for_fences(self.questions)
 
     @staticmethod
     def of(session: Any) -> LockTable:
@@ -228,7 +230,7 @@ class LockTable(LockState):
             return last
 
     def sees_implicit(self, table: TableSchema) -> bool:
-        """Return whether the rows of the transaction that has fenced a table have locks."""
+        """Return whether the rows of the transaction that has fenced a table probably have locks."""
         if table.id in self.implicit:
             return True
         reply = self.replies.get(table.id)
@@ -270,7 +272,7 @@ class LockTable(LockState):
             holder.close()
         if now_s >= self._reported_s + WAIT_S / 4:
             self._reported_s = now_s
-            self.report_wait(each.context.table for each in requests)
+            self.report_wait(each.context.table for each in requests if each.context.wants_rows)
         if queues.requests and not (self._is_probing or self.backend.reaches_leader):
             self._probe()
 

@@ -35,8 +35,8 @@ from crescando.query.logical.plan import OneRow, Query
 from crescando.query.logical.row_order import is_ordered
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.buffer.layout import Values, identity_columns, layout_of
-from crescando.transactions.buffer.locking_overlay import LISTED_MAX
 from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.transactions.flights import StatementFlight
 from crescando.transactions.locks.moves import Trail
@@ -201,7 +201,7 @@ class LockedRows:
 
     def _read_among(self, run: StatementRun, values: ParamValues, rows: set[Row]) -> tuple[Answer, list[Row]]:
         """Read at least those of some rows that still qualify."""
-        if self._by_keys is None or len(rows) > LISTED_MAX:
+        if self._by_keys is None or len(rows) > write_paths.LISTED_ROWS:
             return self._read(run, values, None)
         keys = tuple({identity[0] for (_, identity), *_ in rows})
         answer: Answer = self._by_keys.run(run, ParamValues({**values, _KEYS: keys}))
@@ -253,10 +253,12 @@ def rows_to_write(
     columns: Sequence[str],
     *,
     is_repeatable: bool,
+    rows_max: int,
 ) -> Answer:
     """Run a query whose first outputs are `columns` of the rows to write, beginning with any primary key.
 
     Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
+    A result with more than `rows_max` rows is not locked, since the caller does not use it.
     """
     transaction, identity = run.dispatcher, schema.declared_key or columns
     assert isinstance(transaction, TransactionDispatcher)
@@ -267,8 +269,8 @@ def rows_to_write(
     for _ in range(MOVES_MAX):
         with transaction.not_writing():
             answer = query()
-        if len(answer) > LISTED_MAX:
-            break
+        if len(answer) > rows_max:
+            return answer
         keys = _tuples(answer._columns[: len(identity)])
         if held.issuperset(keys):
             return answer

@@ -53,12 +53,11 @@ from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
-from crescando.transactions import write_paths
 from crescando.transactions.atomic.infallible import is_total
-from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import is_starved, retrying, statement_mode
 from crescando.transactions.versions import has_same_definition
+from crescando.transactions.write_paths import Choice, StarvedError
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The inputs of `rebind`, the request, and what turns its returned rows into the result."""
@@ -251,38 +250,38 @@ class WritePlan(RequestPlan):
         attempt = partial(self._attempt, run, self._execution(params))
         return retrying(run.dispatcher, attempt, run.left_s, statement_mode(run.dispatcher))
 
-    def run_small(
-        self, run: StatementRun, execute: Callable[[Self, int], WriteResult], n_rows_max: int
+    def run_buffered(
+        self, run: StatementRun, execute: Callable[[Self, int], WriteResult], choice: Choice
     ) -> WriteResult:
         """Call `execute` with the current plan and a limit, in the caller's transaction or in its own."""
 
         def limited(plan: Self) -> WriteResult:
             try:
-                return execute(plan, n_rows_max)
+                return execute(plan, choice.rows_max)
             except StatementError as error:
-                # Few rows can still exceed a request, and the large path may yet take them.
-                if error.sqlstate == TransactionTooLargeError.sqlstate and n_rows_max < CHANGED_MAX:
+                # Few rows can still exceed a request, and a staged change may yet take them.
+                if error.sqlstate == TransactionTooLargeError.sqlstate and not choice.is_last:
                     raise TransactionTooLargeError(str(error)) from None
                 raise
 
         if run.dispatcher.home is run.dispatcher:
-            return self._in_own_transaction(run, limited, may_give_up=not write_paths.is_large(n_rows_max))
+            return self._in_own_transaction(run, limited, may_starve=choice.may_starve)
+        return limited(self.current(run))
+
+    def current(self, run: StatementRun) -> Self:
+        """Return the plan for the table's current version, which an attempt to stage can have changed."""
         catalog = run.dispatcher.catalog()
-        is_current = catalog.get(self.schema.name) == self.schema
-        return limited(self if is_current else self.rebound(run, catalog))
+        return self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
 
     def _in_own_transaction(
-        self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_give_up: bool
+        self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_starve: bool
     ) -> WriteResult:
-        """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict.
-
-        If it `may_give_up`, lasting conflicts raise `TransactionTooLargeError`, so that a merge takes over.
-        """
+        """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict."""
         home, start_s, n_conflicts = run.dispatcher, time.monotonic(), count()
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
-            if may_give_up and is_starved(home, self.schema.id, start_s, next(n_conflicts)):
-                raise TransactionTooLargeError("other writes keep changing the rows that it reads")
+            if may_starve and is_starved(home, self.schema.id, start_s, next(n_conflicts)):
+                raise StarvedError("other writes keep changing the rows that it reads")
             catalog = dispatcher.catalog()
             plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
             run.dispatcher = dispatcher

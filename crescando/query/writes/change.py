@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.futures.waiting import wait
-from crescando.engine import preparing
 from crescando.errors import (
-    MemoryFullError,
-    NotSupportedError,
     PredicateError,
-    ReadFailedError,
-    RowsRejectedError,
+    TransactionTooLargeError,
     TypeMismatchError,
 )
 from crescando.expressions.binder.template import Params, Template
@@ -29,12 +25,13 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.joined import JoinedWrite
-from crescando.query.writes.staged import needs_own_snapshot, run_staged
+from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot, run_staged
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.layout import layout_of
-from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.transactions.merging.errors import UnmergeableError, declining
+from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _TOO_COMPLEX = "54001"
 
@@ -63,52 +60,54 @@ class UpdateOrDelete(WritePlan):
 
     def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
         """See `WritePlan.run_with_results`. A list of very many constants is slower than a merge."""
-        is_large = any(isinstance(x, Answer) and len(x) >= preparing.LARGE_ROWS for x in values.values())
-        if not is_large or needs_own_snapshot(run, self.schema):
+        lengths = [len(each) for each in values.values() if isinstance(each, Answer)]
+        facts = WriteFacts(
+            Form.LISTED,
+            run.dispatcher.is_transaction,
+            max(lengths, default=None),
+            can_stage=not needs_own_snapshot(run, self.schema),
+            is_table_busy=write_paths.is_busy(run.dispatcher.catalog(), self.schema),
+        )
+        has_staged = is_too_complex = False
+
+        def attempt(choice: Choice) -> Any:
+            nonlocal has_staged, is_too_complex
+            if choice.route is Route.STAGED:
+                has_staged = True
+                with nullcontext() if is_too_complex else declining(*AVOIDED_BY_REQUESTS):
+                    return self.stage(run, params, takes_turn=choice.is_last)
             try:
-                return super().run_with_results(run, params, values)
+                return WritePlan.run_with_results(
+                    self.current(run) if has_staged else self, run, params, values
+                )
             except PredicateError as error:
-                if error.sqlstate != _TOO_COMPLEX:
+                if error.sqlstate != _TOO_COMPLEX or choice.is_last:
                     raise
-                # The rows of a subquery may have become too large a predicate, which a merge does not need.
-                with confirmed_errors(), suppress(UnmergeableError):
-                    return self._merge(run, params, has_alternative=False)
-                raise
-        with confirmed_errors():
-            if (result := self.merged(run, params, has_alternative=True)) is not None:
-                return result
-            current = self.rebound(run, run.dispatcher.catalog())
-            return WritePlan.run_with_results(current, run, params, values)
+                # The rows of a subquery have become too large a predicate, which a merge does not need.
+                is_too_complex = True
+                raise TransactionTooLargeError(str(error)) from None
 
-    def merged(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult | None:
-        """Run the write as a merge, or return None if it needs a request, which must then be `rebound`."""
-        # A request needs no room for staged rows, evaluates subqueries lazily, and can reject single rows.
-        with suppress(
-            UnmergeableError,
-            MemoryFullError,
-            NotSupportedError,
-            ReadFailedError,
-            RowsRejectedError,
-            TypeMismatchError,
-        ):
-            return self._merge(run, params, has_alternative=has_alternative)
-        return None
+        return write_paths.run_routes(facts, attempt)
 
-    def _merge(self, run: StatementRun, params: Any, *, has_alternative: bool) -> WriteResult:
+    def stage(self, run: StatementRun, params: Any, *, takes_turn: bool) -> WriteResult:
+        """Run the write as a merge, or raise `UnmergeableError` if it needs a request."""
         context, write = self.rebound_write(run, run.dispatcher.catalog())
         if not Subqueries(context, write).only_read:  # They would run a second time.
             raise UnmergeableError
-        return run_staged(JoinedWrite(context, write), run, params, has_alternative, is_joined=False)
+        return run_staged(JoinedWrite(context, write), run, params, takes_turn=takes_turn, is_joined=False)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""
         below = super().explain(run, params) or access_paths(run, self.request(params))
-        is_large = None if self.subqueries else self._is_large(run, self.request(params))
         heading = f"{self._kind.value.capitalize()} {self.schema.name} (native, shared scan)"
-        return [heading, *below, write_paths.describe(run.dispatcher, is_large)]
+        return [heading, *below, self._describe_route(run, params)]
 
-    def _is_large(self, run: StatementRun, write: Request) -> bool | None:
-        if wait(write_paths.is_estimated_large(run.dispatcher, write), run.left_s, what="the statement"):
-            return True
-        is_keyed = layout_of(self._home, self.schema).named_keys(write)[0] is not None
-        return None if run.dispatcher.is_transaction and not is_keyed else False
+    def _describe_route(self, run: StatementRun, params: Params) -> str:
+        is_transaction, n_rows, may_grow = run.dispatcher.is_transaction, None, True
+        if not self.subqueries:
+            write = self.request(params)
+            n_rows = wait(write_paths.estimated_rows(run.dispatcher, write), run.left_s, what="the statement")
+            may_grow = is_transaction and layout_of(self._home, self.schema).named_keys(write)[0] is None
+        is_busy = is_transaction and write_paths.is_busy(run.dispatcher.catalog(), self.schema)
+        facts = WriteFacts(Form.MATCHED, is_transaction, n_rows, is_table_busy=is_busy)
+        return write_paths.describe(facts, is_transaction=is_transaction, may_grow=may_grow)

@@ -8,7 +8,7 @@ that is too large for that is a merge or, where that is impossible, remains one 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from typing import Any, NamedTuple, NoReturn
 
 import numpy as np
@@ -21,7 +21,7 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
-from crescando.errors import ReadFailedError, TableChangedError, TransactionTooLargeError
+from crescando.errors import ReadFailedError, TableChangedError
 from crescando.expressions.draws import DRAWS, has_draws
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues
@@ -29,19 +29,19 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
 from crescando.query.logical.writes import Change
 from crescando.query.writes.change import UpdateOrDelete
+from crescando.query.writes.staged import AVOIDED_BY_REQUESTS
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
+from crescando.transactions import write_paths
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately
 from crescando.transactions.buffer.layout import condition, conjunction, layout_of
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import confirmed_errors
+from crescando.transactions.merging.errors import declining
+from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _log = get_logger(__name__)
-
-COPIED_MAX = 1 << 18
-"""The rows that a transaction copies in order to number them. More could exhaust the default timeout."""
 
 _SLICE_MIN = 1 << 56
 """The narrowest range of hashes that is read by itself."""
@@ -89,16 +89,24 @@ class RandomChange(UpdateOrDelete):
         found = self._candidates(run, write, seed)
         if not found.n_repeated:
             return super().send(run, params)
-        if found.n_repeated <= COPIED_MAX:
-            values = ParamValues({**self.values(params), _REPEATED: (seed, tuple(found.repeated_hashes))})
-            if found.n_rows <= COPIED_MAX or self._matches_few(run, write, seed):
-                with suppress(TransactionTooLargeError):
-                    return self.run_in_transaction(run, values) if is_alone else super().send(run, values)
-        with confirmed_errors():
-            if (result := self.merged(run, params, has_alternative=False)) is not None:
-                return result
-            current = self.rebound(run, run.dispatcher.catalog())
-            return current._send_with_shared_values(run, params, found.n_repeated)
+        rows_max = write_paths.BUSY_ROWS
+        is_few = found.n_repeated <= rows_max and (
+            found.n_rows <= rows_max or self._matches_few(run, write, seed)
+        )
+        values = ParamValues({**self.values(params), _REPEATED: (seed, tuple(found.repeated_hashes))})
+
+        def attempt(choice: Choice) -> Any:
+            if choice.route is Route.STAGED:
+                with declining(*AVOIDED_BY_REQUESTS):
+                    return self.stage(run, params, takes_turn=choice.is_last)
+            if choice.is_last:
+                return self.current(run)._send_with_shared_values(run, params, found.n_repeated)
+            return (
+                self.run_in_transaction(run, values) if is_alone else UpdateOrDelete.send(self, run, values)
+            )
+
+        facts = WriteFacts(Form.NUMBERED, True, found.n_repeated if is_few else rows_max + 1)
+        return write_paths.run_routes(facts, attempt)
 
     def _send_with_shared_values(self, run: StatementRun, params: Any, n_repeated: int) -> Any:
         _log.warning(
@@ -124,7 +132,7 @@ class RandomChange(UpdateOrDelete):
 
     def _matches_few(self, run: StatementRun, write: Request, seed: int) -> bool:
         try:
-            return len(self._hashes(run, write, write.shape.where, seed)) <= COPIED_MAX
+            return len(self._hashes(run, write, write.shape.where, seed)) <= write_paths.BUSY_ROWS
         except ReadFailedError:  # The result is too large, or has a row error that the write will report.
             return False
 

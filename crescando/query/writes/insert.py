@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -27,13 +28,11 @@ from crescando.client.execution.defaults import (
 )
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
+from crescando.client.execution.outcome import WriteResult
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
-    MemoryFullError,
     NotSupportedError,
-    ReadFailedError,
-    RowsRejectedError,
     SqlError,
     TypeMismatchError,
     counted,
@@ -59,13 +58,14 @@ from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.insert_row import SingleRow, cell_value
 from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
-from crescando.query.writes.staged import needs_own_snapshot
+from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
 from crescando.sql.clock import current_time
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.transactions.merging.errors import UnmergeableError, declining
+from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""
@@ -312,75 +312,102 @@ class InsertPlan(WritePlan):
             return super().send(run, params)
         values = self.values(params)
         if not self._has_query:
-            return self._send_by_size(run, values, None)
+            return self._send_by_route(run, values, None)
         stream: AnswerStream = values[ROWS]
         with stream:
             if (width := len(stream.names)) != len(self._targets):
                 raise SqlError(width_mismatch("each row of the query", width, self.schema, self._targets))
-            return self._send_by_size(run, values, QueryRows(stream))
+            return self._send_by_route(run, values, QueryRows(stream))
 
-    def _send_by_size(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
-        """Write the rows as one request, as a load or as a merge."""
+    def _send_by_route(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
+        """Write the rows as one request, in a transaction, as a load or as a merge."""
+        facts, has_staged = self._facts(run, query), False
+
+        def attempt(choice: Choice) -> Any:
+            nonlocal has_staged
+            if choice.route is not Route.STAGED:
+                plan = self.current(run) if has_staged else self
+                return plan._send_request(run, values, query, choice.route)
+            has_staged = True
+            # Rows that fit no other route need not be retained.
+            rows = query.copy() if query is not None and facts.fits_message else query
+            batches = self._batches(run, values, rows)
+            if self.is_plain:
+                return self._load(run, batches)
+            return self._merge(run, values, batches, takes_turn=choice.is_last, fits=facts.fits_message)
+
+        return write_paths.run_routes(facts, attempt)
+
+    def _facts(self, run: StatementRun, query: QueryRows | None) -> WriteFacts:
+        """Read as much of the query as is needed to choose a route."""
 
         def fits(accepts: SizeTest) -> bool:
             return accepts(len(self._rows), 0) if query is None else query.fits(accepts)
 
-        is_small = fits(partial(write_paths.fits_request, run.dispatcher))
-        if not self.is_plain:
-            are_few = fits(lambda n_rows, _: not write_paths.is_large(n_rows))
-            if is_small and (are_few or needs_own_snapshot(run, self.schema)):
-                return self._send_request(run, values, query)
-            return self._send_merged(run, values, query, is_small=is_small)
-        write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
-        rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
-        if isinstance(transaction := run.dispatcher, TransactionDispatcher):
+        session, is_own = run.dispatcher, False
+        is_busy = write_paths.is_busy(session.catalog(), self.schema, inserts=True)
+        if isinstance(session, TransactionDispatcher) and self.is_plain and query is not None:
             # An engine plug-in may refuse a load that matches rows by a global key.
-            may_be_refused = self.schema.global_key and (write == "upsert" or rule == "keep")
-            if query is not None and not may_be_refused and transaction.can_load(self.schema):
-                is_small = is_small and fits(lambda n_rows, _: n_rows <= write_paths.OWN_ROWS)
-            elif not is_small:
-                is_small = fits(partial(write_paths.fits_buffer, transaction, transaction.buffered_writes()))
-        if is_small:
-            return self._send_request(run, values, query)
-        load = InsertLoad(run, self.schema, self.column_names, write, rule, self._batches(run, values, query))
-        return load.execute(may_copy=self.is_exact)
+            may_be_refused = self.schema.global_key and (self._kind is Kind.UPSERT or self.skips_duplicates)
+            is_own = not may_be_refused and session.can_load(self.schema)
+        fits_message = fits(partial(write_paths.fits_request, session))
+        if not (fits_message or is_own) and (is_busy or (self.is_plain and session.is_transaction)):
+            buffered = session.buffered_writes() if isinstance(session, TransactionDispatcher) else ()
+            fits_message = fits(partial(write_paths.fits_buffer, session, buffered))
+        is_plain = self.is_plain or needs_own_snapshot(run, self.schema)
+        return WriteFacts(
+            Form.PLAIN if is_plain else Form.MATCHED,
+            session.is_transaction,
+            len(self._rows) if query is None else query.n_rows,
+            fits_message=fits_message,
+            is_table_busy=is_busy,
+            is_table_own=is_own,
+        )
 
-    def _send_request(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
+    def _send_request(
+        self, run: StatementRun, values: ParamValues, query: QueryRows | None, route: Route
+    ) -> Any:
+        values = ParamValues(values)
         if query is not None:
             values[ROWS] = query.answer()
         self._number(run, values, len(self._rows if query is None else values[ROWS]))
+        if route is Route.BUFFERED and not run.dispatcher.is_transaction:
+            return self.run_in_transaction(run, values)
         return super().send(run, values)
 
-    @confirmed_errors()
-    def _send_merged(
-        self, run: StatementRun, values: ParamValues, query: QueryRows | None, *, is_small: bool
-    ) -> Any:
-        """Write the rows as a merge or, if that is impossible and they fit, as one request."""
+    def _load(self, run: StatementRun, batches: Iterator[TypedRows]) -> WriteResult:
+        write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
+        rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
+        return InsertLoad(run, self.schema, self.column_names, write, rule, batches).execute(
+            may_copy=self.is_exact
+        )
+
+    def _merge(
+        self,
+        run: StatementRun,
+        values: ParamValues,
+        batches: Iterator[TypedRows],
+        *,
+        takes_turn: bool,
+        fits: bool,
+    ) -> WriteResult:
+        """Write the rows as a merge, or raise `UnmergeableError` if they need a request and that `fits`."""
         from crescando.query.writes.staged_insert import RepeatedKeyError, run_staged_insert
 
-        # A request applies repeated keys in turn, can reject single rows, and needs no room to stage them.
-        declined = (
-            RepeatedKeyError,
-            MemoryFullError,
-            NotSupportedError,
-            ReadFailedError,
-            RowsRejectedError,
-            TypeMismatchError,
-        )
-        batches = self._batches(run, values, query.copy() if query is not None and is_small else query)
+        merge = partial(run_staged_insert, self, run, values, batches, takes_turn=takes_turn)
+        if fits:
+            with declining(
+                RepeatedKeyError, *AVOIDED_BY_REQUESTS
+            ):  # A request applies repeated keys in turn.
+                return merge()
         try:
-            return run_staged_insert(self, run, values, batches, has_alternative=is_small)
-        except declined:
-            if not is_small:
-                raise
+            return merge()
         except UnmergeableError:
-            if not is_small:
-                raise NotSupportedError(
-                    f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more than "
-                    f"{write_paths.REQUEST_ROWS:,} rows or {self._bytes_max >> 21} MiB of table "
-                    f"{self.schema.name!r}; insert the rows in parts"
-                ) from None
-        return self.rebound(run, run.dispatcher.catalog())._send_request(run, values, query)
+            raise NotSupportedError(
+                f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more than "
+                f"{write_paths.REQUEST_ROWS:,} rows or {self._bytes_max >> 21} MiB of table "
+                f"{self.schema.name!r}; insert the rows in parts"
+            ) from None
 
     @property
     def is_plain(self) -> bool:
@@ -417,5 +444,8 @@ class InsertPlan(WritePlan):
         rows = "the rows of a query" if self._has_query else counted(len(self._rows), "row")
         order = ", returning them in that order" if self.order else ""
         heading = f"{what} {rows} into {self.schema.name} at one log position{order}"
-        is_large = None if self._has_query or write_paths.is_large(len(self._rows)) else False
-        return [heading, *super().explain(run, params), write_paths.describe(run.dispatcher, is_large)]
+        facts, is_transaction = self._facts(run, None), run.dispatcher.is_transaction
+        if is_transaction and facts.form is Form.PLAIN:  # The transaction chooses again for the bound rows.
+            facts = replace(facts, form=Form.BOUND)
+        route = write_paths.describe(facts, is_transaction=is_transaction, may_grow=self._has_query)
+        return [heading, *super().explain(run, params), route]

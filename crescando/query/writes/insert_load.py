@@ -26,7 +26,7 @@ from crescando.schema import TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.locks.load_locks import LoadLocks
-from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.transactions.merging.errors import UnmergeableError
 from crescando.types import NAMELESS
 
 LEASE_S = 300.0
@@ -74,16 +74,14 @@ class InsertLoad:
                 raise TableChangedError
             return self._load(locks, table)
 
-    @confirmed_errors()
     def _into_fork(self) -> WriteResult:
         from crescando.transactions.forks.statement import ForkedChange
         from crescando.transactions.forks.writes import duplicate_key
 
         require_writable(self.table)
-        with large_change(self.run, self.table) as change:
+        with large_change(self.run, self.table, takes_turn=True) as change:
             assert isinstance(change, ForkedChange)
-            matches_rows = self.write == "upsert" or self.rule == "keep"
-            fork = change.begin_load(self.table, matches_rows=matches_rows, may_give_up=False)
+            fork = change.begin_load(self.table)
             try:
                 with closing(change.load_locks()) as locks:
                     return self._load(locks, fork, change.mark_sent)

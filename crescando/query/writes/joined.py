@@ -7,8 +7,8 @@ statement with many rows is a `lookup_join` or is `staged` instead.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NoReturn
 
@@ -24,7 +24,6 @@ from crescando.errors import (
     MemoryFullError,
     ReadFailedError,
     TableChangedError,
-    TransactionTooLargeError,
 )
 from crescando.expressions.binder.template import Params, ReturnedColumn, Template
 from crescando.expressions.draws import has_draws
@@ -48,15 +47,15 @@ from crescando.query.writes.join_keys import RestrictedQuery
 from crescando.query.writes.joined_input import JoinedInput
 from crescando.query.writes.listed_rows import ListedRows
 from crescando.query.writes.lookup_join import run_lookup_join
-from crescando.query.writes.staged import matches_many, merged_or, needs_own_snapshot, run_staged
+from crescando.query.writes.staged import facts_of, matches_many, run_staged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
-from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.write_paths import Choice, LargeWriteError, Route, WriteFacts
 
 
 def needs_query(change: Change) -> bool:
@@ -122,23 +121,22 @@ class JoinedWrite(WritePlan):
         return self._binding.request(values)
 
     def run(self, run: StatementRun, params: Any) -> Any:
-        """Run the query and the write in a transaction, or else on the large path."""
+        """Run the query and the write in a transaction, or else stage the rows."""
         is_alone = run.dispatcher.home is run.dispatcher
 
         def execute(plan: JoinedWrite, n_rows_max: int) -> WriteResult:
             return plan._execute(run, params, n_rows_max, has_own_transaction=is_alone)
 
-        small = partial(self.run_small, run, execute)
-        if self._clauses.has_nested:  # A merge cannot lock the rows of other tables.
-            return small(CHANGED_MAX)
-        keeps_snapshot = needs_own_snapshot(run, self.schema)
-        if keeps_snapshot or not matches_many(self, run, params):
-            with suppress(TransactionTooLargeError):
-                return small(CHANGED_MAX if keeps_snapshot else write_paths.LARGE_ROWS)
-        with confirmed_errors():
-            if (result := run_lookup_join(self, run, params)) is not None:
-                return result
-            return merged_or(partial(self._run_merged, run, params), small)
+        def attempt(choice: Choice) -> WriteResult:
+            if choice.route is not Route.STAGED:
+                return self.run_buffered(run, execute, choice)
+            return run_lookup_join(self, run, params) or self._stage(run, params, takes_turn=choice.is_last)
+
+        return write_paths.run_routes(self._facts(run, partial(matches_many, self, run, params)), attempt)
+
+    def _facts(self, run: StatementRun, is_large: Callable[[], bool]) -> WriteFacts:
+        # A merge cannot lock the rows of other tables.
+        return facts_of(run, self.schema, can_stage=not self._clauses.has_nested, is_large=is_large)
 
     def keyed(self, run: StatementRun, catalog: Catalog) -> JoinedWrite:
         """Return the write for a version of the catalog, with a query that can read the row key."""
@@ -146,9 +144,9 @@ class JoinedWrite(WritePlan):
         assert isinstance(change, Change)
         return JoinedWrite(context, keyed_change(change))
 
-    def _run_merged(self, run: StatementRun, params: Any, has_alternative: bool) -> WriteResult:
+    def _stage(self, run: StatementRun, params: Any, *, takes_turn: bool) -> WriteResult:
         try:
-            return run_staged(self, run, params, has_alternative)
+            return run_staged(self, run, params, takes_turn=takes_turn)
         except ReadFailedError as error:
             current = self.rebound(run, run.dispatcher.catalog())
             if depends_on_rows(error) and current._failed_subqueries(run, params):
@@ -159,13 +157,21 @@ class JoinedWrite(WritePlan):
                 raise UnmergeableError from None
             raise
 
-    def _select(self, run: StatementRun, params: Params) -> Answer:
+    def _select(self, run: StatementRun, params: Params, n_rows_max: int) -> Answer:
         """Run the query and, if the transaction takes locks, lock its rows."""
         strength = LockStrength.UPDATE if self._kind is Kind.DELETE else LockStrength.NO_KEY_UPDATE
 
         def locked(query: RestrictedQuery) -> Answer:
             read, columns = partial(query.run, run, params), self.input.old_columns
-            return rows_to_write(run, self.schema, strength, read, columns, is_repeatable=query.is_repeatable)
+            return rows_to_write(
+                run,
+                self.schema,
+                strength,
+                read,
+                columns,
+                is_repeatable=query.is_repeatable,
+                rows_max=n_rows_max,
+            )
 
         if isinstance(run.dispatcher, TransactionDispatcher):
             if not self._clauses.has_nested:
@@ -191,7 +197,7 @@ class JoinedWrite(WritePlan):
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
         try:
-            answer = self._select(run, params)
+            answer = self._select(run, params, n_rows_max)
         except ReadFailedError as error:
             if not (depends_on_rows(error) and (failures := self._failed_subqueries(run, params))):
                 raise
@@ -201,9 +207,9 @@ class JoinedWrite(WritePlan):
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > n_rows_max:
-            raise TransactionTooLargeError(
+            raise LargeWriteError(
                 "this write cannot be merged, and so can "
-                f"change at most {CHANGED_MAX:,} rows of table {self.schema.name!r}; change them in parts"
+                f"change at most {n_rows_max:,} rows of table {self.schema.name!r}; change them in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
         identity, new, foreign = self.input.rows(answer)
@@ -252,5 +258,7 @@ class JoinedWrite(WritePlan):
         return [
             f"{what}, in one transaction with its query",
             *indented(self._query.whole.explain(run, params)),
-            write_paths.describe(run.dispatcher, False if self._clauses.has_nested else None),
+            write_paths.describe(
+                self._facts(run, lambda: False), is_transaction=run.dispatcher.is_transaction, may_grow=True
+            ),
         ]

@@ -44,6 +44,17 @@ class SelectedRows(NamedTuple):
     foreign: list[Column]
 
 
+def _used_columns(query: plan.Query, target: plan.Scan) -> tuple[str, ...]:
+    used = set(query.operands)
+    used.update(x.target for each in walk.children(query) for x in each.outer)
+    return tuple(name for name, field in zip(target.names, target.fields, strict=True) if field in used)
+
+
+def selecting_columns(change: Change) -> set[str]:
+    """Return the columns of the target that decide whether a row is written."""
+    return set(_used_columns(selecting(change.input, [Literal(True)], change.location), change.target))
+
+
 class JoinedInput:
     """Selects the values of `assignments` and the `foreign` columns of RETURNING, once for each row.
 
@@ -70,10 +81,7 @@ class JoinedInput:
         source, values = with_values(change.source, assignments, location)
         source = walk.replaced(change.input, change.source, source)
         unidentified = selecting(source, values, location)
-        used = set(unidentified.operands)
-        used.update(x.target for each in walk.children(unidentified) for x in each.outer)
-        fields = dict(zip(target.names, target.fields, strict=True))
-        read = tuple(name for name, field in fields.items() if field in used) or (target.names[0],)
+        read = _used_columns(unidentified, target) or (target.names[0],)
 
         key, is_stable = identifying_key(target.schema), not is_volatile(unidentified)
         self.numbers_rows = not key and (draws_values or not is_stable)

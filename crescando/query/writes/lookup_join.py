@@ -19,7 +19,13 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter
-from crescando.errors import ConflictError, ReadFailedError, RefusedError, RowsRejectedError, StatementError
+from crescando.errors import (
+    ConflictError,
+    ReadFailedError,
+    RefusedError,
+    RowsRejectedError,
+    StatementError,
+)
 from crescando.expressions.binder.template import Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Call, Expr, Literal
@@ -36,17 +42,15 @@ from crescando.query.writes.listed_rows import ListedRows, row_hashes
 from crescando.query.writes.staged import QueriedWrite, large_change, other_tables
 from crescando.query.writes.terms import RequestTerms
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.transactions import write_paths
 from crescando.transactions.atomic.guarded import Guard, guarded_write
 from crescando.transactions.atomic.infallible import may_reject
 from crescando.transactions.atomic.write import is_plain
 from crescando.transactions.buffer.layout import condition, layout_of
 from crescando.transactions.commit.certification import position_of
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import BusyTableError
-from crescando.transactions.merging.merge import LargeChange, without_transactions
-
-SOURCE_ROWS_MAX = 32_768
-"""The rows of the short table. Longer lists take more time to bind than a merge takes to stage."""
+from crescando.transactions.locks.implicit import StatementLocks
+from crescando.transactions.merging.merge import LargeChange
 
 
 class LookupJoin(NamedTuple):
@@ -118,7 +122,7 @@ def run_lookup_join(write: QueriedWrite, run: StatementRun, params: Any) -> Writ
         return None
     if run.dispatcher.is_transaction:
         return _in_transaction(write, join, run, params)
-    with large_change(run, write.schema) as change:
+    with large_change(run, write.schema, takes_turn=False) as change:
         try:
             bound = _bound(write, join, run, params)
         except (ReadFailedError, RowsRejectedError, StatementError, SchemaChanged):
@@ -127,7 +131,7 @@ def run_lookup_join(write: QueriedWrite, run: StatementRun, params: Any) -> Writ
             return None
         try:
             return _commit(change, *bound)
-        except (BusyTableError, ConflictError, RefusedError, SchemaChanged):
+        except (ConflictError, RefusedError, SchemaChanged):
             return None  # The source has changed, or a table is locked.
 
 
@@ -160,8 +164,10 @@ def _bound(
     used = walk.fields(join.values)
     fields = sorted((x for x in source.fields if x in used or x.name == key), key=lambda x: x.name != key)
     query = selecting(source, [*(plan.Reference(each, location) for each in fields), *join.values], location)
-    rows: Answer = plan_part(write.context, with_limit(query, Literal(SOURCE_ROWS_MAX + 1))).run(run, params)
-    if not 0 < len(rows) <= SOURCE_ROWS_MAX:
+    rows: Answer = plan_part(write.context, with_limit(query, Literal(write_paths.LOOKUP_ROWS + 1))).run(
+        run, params
+    )
+    if not 0 < len(rows) <= write_paths.LOOKUP_ROWS:
         return None
     read, values = rows._columns[: len(fields)], rows._columns[len(fields) :]
     columns = list(map(table.column, write.input.assigned_names))
@@ -200,13 +206,15 @@ def _guards(
 
 
 def _commit(change: LargeChange, write: Request, guards: Sequence[Guard]) -> WriteResult:
-    table = write.schema
-    assert table is not None
-    with closing(Preparation(change.dispatcher)) as preparation:
+    with (
+        closing(Preparation(change.dispatcher)) as preparation,
+        closing(StatementLocks(change.session)) as locks,
+    ):
         change.wait(_prepared(change, preparation, write))
+        if change.block(locks.lock_writes([write], before_waiting=preparation.close)):
+            change.wait(_prepared(change, preparation, write))
         change.check()
-        with without_transactions(change, [table], may_give_up=True):
-            sent = change.submit(guarded_write(guards, [write]))
+        sent = change.submit(guarded_write(guards, [write]))
     position = position_of(sent)
     return WriteResult(position, sum(x.affected for x in sent.result().counts), 0, None, (position,), None)
 

@@ -6,14 +6,13 @@ One query selects the changes (`merge_input`). They become one statement of a tr
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.statement.shape import Kind
-from crescando.errors import TableChangedError, TransactionTooLargeError
+from crescando.errors import TableChangedError
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, indented
 from crescando.query.execute.running import StatementRun
@@ -22,12 +21,11 @@ from crescando.query.logical.writes import Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.merge_parts import MergeParts
 from crescando.query.writes.merge_requests import MergeRequests
-from crescando.query.writes.staged import merged_or, needs_own_snapshot
+from crescando.query.writes.staged import facts_of
 from crescando.query.writes.staged_merge import has_many_changes, run_staged_merge
 from crescando.query.writes.terms import RequestTerms
 from crescando.transactions import write_paths
-from crescando.transactions.buffer.overlay import CHANGED_MAX
-from crescando.transactions.merging.errors import confirmed_errors
+from crescando.transactions.write_paths import Choice, Route
 
 
 class MergePlan(WritePlan):
@@ -47,19 +45,18 @@ class MergePlan(WritePlan):
         def execute(plan: MergePlan, n_rows_max: int) -> WriteResult:
             return plan._requests.execute(plan, run, params, n_rows_max)
 
-        small, keeps_snapshot = partial(self.run_small, run, execute), needs_own_snapshot(run, self.schema)
-        if keeps_snapshot or not has_many_changes(self._parts, run, self.values(params)):
-            with suppress(TransactionTooLargeError):
-                return small(CHANGED_MAX if keeps_snapshot else write_paths.LARGE_ROWS)
-
         def current(catalog: Catalog) -> MergeParts:
             context, write = self.rebound_write(run, catalog)
             assert isinstance(write, MergeInto)
             return MergeParts(context, write)
 
-        staged = partial(run_staged_merge, self._parts, current, run, self.values(params))
-        with confirmed_errors():
-            return merged_or(staged, small)
+        def attempt(choice: Choice) -> WriteResult:
+            if choice.route is not Route.STAGED:
+                return self.run_buffered(run, execute, choice)
+            return run_staged_merge(self._parts, current, run, self.values(params), takes_turn=choice.is_last)
+
+        is_large = partial(has_many_changes, self._parts, run, self.values(params))
+        return write_paths.run_routes(facts_of(run, self.schema, is_large=is_large), attempt)
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since the query must run again too; the executor then plans the statement anew."""
@@ -69,8 +66,9 @@ class MergePlan(WritePlan):
         """Describe the write and its query."""
         kinds = filter(self._parts.merge.has, (Kind.DELETE, Kind.UPDATE, Kind.INSERT))
         actions = ", ".join(each.value for each in kinds) or "do nothing"
+        facts = facts_of(run, self.schema, is_large=lambda: False)
         return [
             f"Merge into {self.schema.name} ({actions}), in one transaction with its query",
             *indented(self._requests.query.explain(run, params)),
-            write_paths.describe(run.dispatcher, None),
+            write_paths.describe(facts, is_transaction=run.dispatcher.is_transaction, may_grow=True),
         ]

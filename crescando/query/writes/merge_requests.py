@@ -20,7 +20,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.write_results import Count
-from crescando.errors import CrescandoError, TableChangedError, TransactionTooLargeError
+from crescando.errors import CrescandoError, TableChangedError
 from crescando.expressions.binder.template import Params, Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName
@@ -41,8 +41,8 @@ from crescando.query.writes.merge_input import MergeInput, MergePage
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
 from crescando.query.writes.merge_returning import MergeResult
 from crescando.sql.tree import LockStrength
-from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.write_paths import LargeWriteError
 from crescando.types import Position
 
 
@@ -79,12 +79,12 @@ class MergeRequests:
         """Select the changes and write them, in the transaction of `run`."""
         transaction, values = run.dispatcher, with_time(owner.values(params))
         assert isinstance(transaction, TransactionDispatcher)
-        answer = self._select(run, params)
+        answer = self._select(run, params, n_rows_max)
         if transaction.catalog().get(self._table.name) != self._table:
             raise TableChangedError
         if len(answer) > n_rows_max:
-            raise TransactionTooLargeError(
-                f"this MERGE must copy its rows to the client, and so can change at most {CHANGED_MAX:,} "
+            raise LargeWriteError(
+                f"this MERGE must copy its rows to the client, and so can change at most {n_rows_max:,} "
                 f"rows of table {self._table.name!r}; merge the source in parts"
             )
         answer = self._calls.completed(run, values, answer) if self._calls else answer
@@ -108,7 +108,7 @@ class MergeRequests:
             raise
         return result.at(answer.position)
 
-    def _select(self, run: StatementRun, params: Params) -> Answer:
+    def _select(self, run: StatementRun, params: Params, n_rows_max: int) -> Answer:
         """Run the query and, if the transaction takes locks, lock the stored rows that it changes."""
         answers: list[Answer] = []
 
@@ -120,7 +120,13 @@ class MergeRequests:
 
         strength = LockStrength.UPDATE if Kind.DELETE in self._builders else LockStrength.NO_KEY_UPDATE
         rows_to_write(
-            run, self._table, strength, stored_rows, self._old_columns, is_repeatable=self._is_repeatable
+            run,
+            self._table,
+            strength,
+            stored_rows,
+            self._old_columns,
+            is_repeatable=self._is_repeatable,
+            rows_max=n_rows_max,
         )
         return answers[0]
 

@@ -1,9 +1,10 @@
-"""The proposed rows of a merged INSERT, and the queries that compare them with the stored rows."""
+"""The proposed rows of a staged INSERT, and the queries that compare them with the stored rows."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 
 import numpy as np
 
@@ -30,6 +31,8 @@ from crescando.query.logical.writes import Insert
 from crescando.query.writes.staged import ReturnedRows, query_pages
 from crescando.query.writes.terms import ReturnedTerms
 from crescando.schema import DataType, TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.locks.claims import Claim, ValueClaim
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import LargeChange, Merge
 from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
@@ -43,14 +46,19 @@ class Proposed:
 
     def __init__(self, change: LargeChange, area: StagingArea, write: Insert, *, checks: bool) -> None:
         self._change, self._area, self._table = change, area, write.target.schema
-        table, seed = self._table, int.from_bytes(change.dispatcher.nonce()[:7])
+        table, self._seed = self._table, int.from_bytes(change.dispatcher.nonce()[:7])
+        self._skips = write.conflict is not None and write.conflict.action not in ("DO UPDATE", "REPLACE")
         self.staged: StagingTable = area.create(table, table.column_names, DataType.INT64)
         self._checks = [BoundCheck(x, table) for x in table.established if checks and isinstance(x, Check)]
-        self._keys = [KeyChanges(table, key, seed) for key in (write.conflict.keys if write.conflict else ())]
+        self._keys = [
+            KeyChanges(table, key, self._seed) for key in (write.conflict.keys if write.conflict else ())
+        ]
         self.supplied: dict[int, int] = {}
         """By column id, the furthest value that the statement supplies for each identity column."""
         self.repeated: list[Key] = []
         """The conflict keys that may have a value twice."""
+        self.claims: list[Claim] = []
+        """Those on the proposed values of the conflict keys."""
 
     def stage(self, batches: Iterable[TypedRows], names: Sequence[str]) -> None:
         """Assign identity values to some rows, and store them."""
@@ -70,7 +78,8 @@ class Proposed:
             self.staged.write(rows, Column(DataType.INT64, numbers))
         self.staged.publish()
         self.repeated = [each.key for each in self._keys if each.gained.has_repeats]
-        self._keys = []
+        claim = partial(ValueClaim.of, table, strength=LockStrength.NO_KEY_UPDATE, seed=self._seed)
+        self.claims = [claim(x.key, hashes=x.gained, spares_existing=self._skips) for x in self._keys]
 
 
 class ProposedInsert(ABC):

@@ -18,20 +18,23 @@ _ROW_NUMBER = re.compile(r"(?<=[,;] row )\d+")
 
 
 class QueryRows:
-    """A stream with lookahead. Call `fits` any number of times, and then either `answer` or `pages`."""
+    """A stream with lookahead. Call `fits` any number of times, and then either `answer` or `pages`.
+
+    `n_rows` counts the rows that it has read ahead.
+    """
 
     def __init__(self, stream: Iterator[Answer]) -> None:
         self._unread = stream
         self._ahead: deque[Answer] = deque()
-        self._n_rows = self._n_bytes = 0
+        self.n_rows = self._n_bytes = 0
 
     def fits(self, accepts: SizeTest) -> bool:
         """Return whether the whole result has an accepted size, reading no further than needed to decide."""
-        while accepts(self._n_rows, self._n_bytes):
+        while accepts(self.n_rows, self._n_bytes):
             if (page := next(self._unread, None)) is None:
                 return True
             self._ahead.append(page)
-            self._n_rows += len(page)
+            self.n_rows += len(page)
             self._n_bytes += bytes_of_all(page._columns)
         return False
 

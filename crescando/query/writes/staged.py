@@ -1,4 +1,4 @@
-"""Run an UPDATE or DELETE with a query as a merge, which has any size; see `transactions.merging`."""
+"""Stage an UPDATE or DELETE with a query, which has any size; see `transactions.merging`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,14 @@ from crescando.client.integrity.key_changes import Columns
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
-from crescando.errors import ReadFailedError, StatementError, TransactionTooLargeError
+from crescando.errors import (
+    MemoryFullError,
+    NotSupportedError,
+    ReadFailedError,
+    RowsRejectedError,
+    StatementError,
+    TypeMismatchError,
+)
 from crescando.expressions.binder.template import Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, Literal
@@ -31,19 +38,27 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import has_effect
 from crescando.query.logical.writes import Change
-from crescando.query.writes.joined_input import JoinedInput
+from crescando.query.writes.joined_input import JoinedInput, selecting_columns
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions import write_paths
-from crescando.transactions.buffer.overlay import CHANGED_MAX
 from crescando.transactions.commit.fences import fenced_rows
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.requests import assigned_values
+from crescando.transactions.write_paths import Form, WriteFacts
 from crescando.types import Position
+
+AVOIDED_BY_REQUESTS = (
+    MemoryFullError,
+    NotSupportedError,
+    ReadFailedError,
+    RowsRejectedError,
+    TypeMismatchError,
+)
+"""A request needs no room for staged rows, evaluates subqueries lazily, and can reject single rows."""
 
 
 class QueriedWrite(Protocol):
@@ -70,40 +85,33 @@ class _RepeatedRowError(Exception):
     """The query has returned a row of the target twice."""
 
 
-def merged_or(merged: Callable[[bool], WriteResult], small: Callable[[int], WriteResult]) -> WriteResult:
-    """Run a statement as a merge, which receives whether it has an alternative, or else in the small way.
-
-    That receives its limit of rows.
-    """
-    try:
-        return merged(True)
-    except BusyTableError:
-        try:
-            return small(write_paths.BUSY_ROWS)
-        except TransactionTooLargeError:
-            pass
-    except UnmergeableError:
-        return small(CHANGED_MAX)
-    try:
-        return merged(False)
-    except UnmergeableError:
-        return small(CHANGED_MAX)
+def facts_of(
+    run: StatementRun, table: TableSchema, *, can_stage: bool = True, is_large: Callable[[], bool]
+) -> WriteFacts:
+    """Return the facts of a write with a query. `is_large` is called only if that affects the route."""
+    can_stage = can_stage and not needs_own_snapshot(run, table)
+    is_busy = write_paths.is_busy(run.dispatcher.catalog(), table)
+    n_rows = write_paths.rows_if(is_large=can_stage and not is_busy and is_large())
+    return WriteFacts(Form.MATCHED, True, n_rows, can_stage=can_stage, is_table_busy=is_busy)
 
 
 @contextmanager
-def large_change(run: StatementRun, table: TableSchema) -> Iterator[LargeChange]:
+def large_change(run: StatementRun, table: TableSchema, *, takes_turn: bool) -> Iterator[LargeChange]:
     """Let a statement follow its session's earlier writes, and bypass later ones, which may wait for it."""
     session = run.dispatcher
     run.check()
     if run.table_locks is not None:
-        run.table_locks.close()  # Two merges would each wait for the other's weaker lock.
+        run.table_locks.close()  # It takes its own, but not while it waits for DDL.
     with ExitStack() as stack:
         check = partial(run.check, is_change=False)
         if isinstance(session, TransactionDispatcher):
-            change: LargeChange = stack.enter_context(session.large_change(table, run.left_s, check))
+            change: LargeChange = stack.enter_context(
+                session.large_change(table, run.left_s, check, takes_turn=takes_turn)
+            )
         else:
             run.wait(session.order.barrier())
-            change = LargeChange(session, table, run.left_s, check)
+            change = LargeChange(session, table, run.left_s, check, takes_turn=takes_turn)
+            stack.callback(change.close)
         run.dispatcher = change.dispatcher
         try:
             yield change
@@ -205,7 +213,8 @@ class StagedChange:
         """What the statement does to its table."""
         write = self._write
         read = {*write.input.read, *self._needed}
-        return Effects(set(self._assigned), write.change.kind is Kind.DELETE, read=read, rows=self._rows())
+        deletes, selecting = write.change.kind is Kind.DELETE, selecting_columns(write.change)
+        return Effects(set(self._assigned), deletes, read=read, rows=self._rows(), selecting=selecting)
 
     def _rows(self) -> tuple[bytes, bytes] | None:
         """Return the fenced rows: those that satisfy the conditions on the target alone."""
@@ -258,7 +267,7 @@ def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
 
 
 def run_staged(
-    write: QueriedWrite, run: StatementRun, params: Any, has_alternative: bool, *, is_joined: bool = True
+    write: QueriedWrite, run: StatementRun, params: Any, *, takes_turn: bool, is_joined: bool = True
 ) -> WriteResult:
     """Run a write as a merge. Outside a transaction, it fences other tables only if it `is_joined`."""
     fences_sources = is_joined or run.dispatcher.is_transaction
@@ -271,12 +280,10 @@ def run_staged(
             raise _RepeatedRowError
         return n_rows, merged.returned
 
-    with large_change(run, write.schema) as change:
-        change.before_reading(read := other_tables(write), may_give_up=has_alternative)
+    with large_change(run, write.schema, takes_turn=takes_turn) as change:
+        change.before_reading(read := other_tables(write))
         sources = [x for x in read if (fences_sources and change.is_serializable) or x.id == write.schema.id]
-        statement = MergedStatement(
-            write.schema, StagedChange(write, params).effects, sources, has_alternative
-        )
+        statement = MergedStatement(write.schema, StagedChange(write, params).effects, sources)
         try:
             position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=False))
         except _RepeatedRowError:  # Choosing one partner for each row needs the whole result in memory.

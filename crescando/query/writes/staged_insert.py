@@ -61,17 +61,18 @@ def run_staged_insert(
     values: ParamValues,
     batches: Iterable[TypedRows],
     *,
-    has_alternative: bool,
+    takes_turn: bool,
 ) -> WriteResult:
     """Insert some batches of complete rows. Raises `UnmergeableError` if that cannot be a merge."""
-    with large_change(run, insert.schema) as change, closing(StagingArea(change)) as area:
+    with (
+        large_change(run, insert.schema, takes_turn=takes_turn) as change,
+        closing(StagingArea(change)) as area,
+    ):
         write = insert.rebound_write(run, change.backend.catalog())[1]
         assert isinstance(write, Insert)
         replaces = write.conflict is not None and write.conflict.action == "REPLACE"
         change.require_support([insert.schema])
-        change.before_reading(
-            [x for query in subquery_keys(write) for x in stored_tables(query)], may_give_up=has_alternative
-        )
+        change.before_reading([x for query in subquery_keys(write) for x in stored_tables(query)])
         # Under several keys, a row that a later one replaces is never written.
         drops_rows = (
             replaces and write.conflict is not None and write.conflict.keys != (insert.schema.declared_key,)
@@ -85,11 +86,15 @@ def run_staged_insert(
             return (ReplacingInsert if replaces else _ConflictingInsert)(context, write, proposed, values)
 
         def stage(merge: Merge) -> ProposedInsert:
-            merge.supplied = proposed.supplied
+            merge.supplied, merge.further_claims = proposed.supplied, proposed.claims
             (current := bound()).stage(run, merge)
             return current
 
-        statement = MergedStatement(insert.schema, bound().effects, (), has_alternative)
+        # It selects rows only by the proposed keys. Its claims cover those of the primary key.
+        effects, keys = bound().effects, write.conflict.keys if write.conflict else ()
+        effects.selecting = {x for key in keys if key != insert.schema.declared_key for x in columns_of(key)}
+        effects.has_phantoms = False
+        statement = MergedStatement(insert.schema, effects)
         position, done = run_merge(change, statement, stage)
     return done.result(position)
 

@@ -53,19 +53,24 @@ def run_staged_merge(
     rebound: Callable[[Catalog], MergeParts],
     run: StatementRun,
     values: ParamValues,
-    has_alternative: bool,
+    *,
+    takes_turn: bool,
 ) -> WriteResult:
     """Run the statement. `rebound` binds it to the versions of the tables that have been fenced."""
     merge = parts.merge
     effects = Effects(set(parts.assigned), merge.has(Kind.DELETE), merge.has(Kind.INSERT), set(parts.read))
+    tested = walk.fields([merge.on, *(x.condition for x in merge.clauses if x.condition is not None)])
+    effects.selecting = {
+        x for x, field in zip(merge.target.names, merge.target.fields, strict=True) if field in tested
+    }
 
     def stage(attempt: Merge) -> MergeResult:
         return _Staging(rebound(attempt.change.backend.catalog()), attempt, run, values).stage()
 
-    with large_change(run, parts.table) as change:
-        change.before_reading(read := _other_tables(parts), may_give_up=has_alternative)
+    with large_change(run, parts.table, takes_turn=takes_turn) as change:
+        change.before_reading(read := _other_tables(parts))
         sources = [each for each in read if change.is_serializable or each.id == parts.table.id]
-        statement = MergedStatement(parts.table, effects, sources, has_alternative)
+        statement = MergedStatement(parts.table, effects, sources)
         position, result = run_merge(change, statement, stage)
     return result.at(position)
 

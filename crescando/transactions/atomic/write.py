@@ -11,7 +11,7 @@ for a global key; see `_is_partial`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import closing, nullcontext, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
@@ -32,6 +32,7 @@ from crescando.client.execution.batches import (
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
+from crescando.client.execution.locks import await_change
 from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -66,9 +67,10 @@ from crescando.transactions.atomic.guarded import Guard, guarded_write
 from crescando.transactions.atomic.infallible import is_all_or_nothing, may_reject
 from crescando.transactions.buffer import growth
 from crescando.transactions.buffer.conflicts import depends_on_rows
-from crescando.transactions.merging.errors import UnmergeableError, confirmed_errors
+from crescando.transactions.merging.errors import UnmergeableError, declining
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S, is_starved
+from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.types import FULL_RING, Position
 
 if TYPE_CHECKING:
@@ -229,6 +231,8 @@ class AtomicWrite:
         is_fenced = _is_fenced(writes)
         self._is_stopped = is_fenced and any(_schema(each).blocks_writes for each in writes)
         """Whether a lock makes it wait."""
+        self._is_overlapping = False
+        """Whether its rows may be among those of the transaction that has fenced its table."""
         self._passage: Passage | None = None
         self.is_plain = is_plain(dispatcher, request, avoids_fence=True)
         self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
@@ -479,8 +483,8 @@ class AtomicWrite:
         for n_failures in count():
             try:
                 if reason == CONFLICT_MESSAGE and (yield from self._is_blocked()):
-                    reason = self._wait_for_fence()
-                    if not (is_overtaken or dispatcher.locking.is_default):
+                    reason = self._meet_fence()
+                    if self._direct is not None and not is_overtaken:
                         yield from self._await_lock(pause, end_s)
                 if reason == CONFLICT_MESSAGE and self.commit is not None and not self.is_plain:
                     if not self._is_partial:
@@ -555,33 +559,42 @@ class AtomicWrite:
                 locks.withdraw(wait)
         self._has_waited = yield from self._follow_schema()
 
-    def _wait_for_fence(self) -> str:
-        """Report that it waits for a transaction, and return the reason."""
+    def _meet_fence(self) -> str:
+        """Prepare to wait for the transaction whose fence has stopped it, and return the reason."""
         from crescando.transactions.commit.certification import locked_reason
 
-        fenced, self._has_met_fence = self._fenced, True
-        LockTable.of(self._dispatcher).report_wait(fenced)
-        if self._dispatcher.locking.is_default:
-            self._direct = self.commit = None  # A transaction waits, with lock_timeout.
+        fenced, self._has_met_fence, self._is_overlapping = self._fenced, True, True
+        if self._waits_for_rows:
+            if not self._dispatcher.locking.is_default:
+                self._keep_partial()
+            self._direct = self.commit = None
+        else:
+            LockTable.of(self._dispatcher).report_wait(fenced)
         return locked_reason(fenced[0])
 
-    def _attempt(self) -> Steps[WriteOutcome]:
-        from crescando.transactions.locks.table_locks import TableLocks
+    @property
+    def _waits_for_rows(self) -> bool:
+        """Whether a transaction, which knows its rows, may pass a fence that stops the direct form."""
+        is_reserved = any(each.fence and each.fence.reserved for each in self._fenced)
+        return is_reserved or self._dispatcher.locking.is_default
 
+    def _keep_partial(self) -> None:
+        """Let a plain write reject single rows even if it runs as a transaction."""
+        if self.is_plain and not self._request.is_atomic:
+            self._is_partial = not any(
+                _schema(x).is_constrained or x.shape.checks_length for x in self._writes
+            )
+
+    def _attempt(self) -> Steps[WriteOutcome]:
         if (estimating := self.estimating) is not None:
             yield estimating
         if self._is_load and not (yield from can_fork(self._dispatcher.backend, [_schema(self._request).id])):
             self._may_fork = False
             self._plan(self._request)
-        # Storage would have to apply a large write to the forks without preparation.
-        if (self._is_stopped or (self.is_large and _is_fenced(self._writes))) and (fenced := self._fenced):
-            reason = self._wait_for_fence()
-            if not self._dispatcher.locking.is_default:
+        if self._fenced and (self._is_stopped or (self.is_large and (yield from self._is_blocked()))):
+            reason = self._meet_fence()
+            if not self._waits_for_rows:
                 raise ConflictError(reason)
-            if self.is_large:
-                with closing(TableLocks(self._dispatcher, None)) as locks:
-                    yield from locks.await_writable(fenced[0])
-                raise _WaitedError
         elif self._is_stopped or (self._direct is None and _is_fenced(self._writes) and not self._fenced):
             if not self._dispatcher.locking.is_default:
                 raise ConflictError(
@@ -592,31 +605,38 @@ class AtomicWrite:
         if request is None and self.is_large and self._has_pending_rules:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
-            is_large = request is None and (self.is_large or self._is_starved)
-            return (yield from self._by_size(is_large=is_large))
+            return (yield from self._by_route(is_large=request is None and self.is_large))
         if self._may_return_much and not (yield from returned_size.fits(self._dispatcher, self._writes)):
             return (yield from self._reading_first())
-        turn = None if self._estimate is None else self._estimate.turn
-        with closing(Preparation(self._dispatcher)) as preparation:
-            if prepared := self._lengthening if turn is None else self._writes:
-                yield from preparation.steps(prepared, request, turn, self._check_wanted)
+        sent = Pending(sessions=self._dispatcher.sessions)
+        with ExitStack() as locked, ExitStack() as prepared:
+            yield from self._prepare(request, prepared)
+            takes_locks = self.is_large and self._dispatcher.locking.is_default
+            if takes_locks:
+                from crescando.transactions.locks.implicit import StatementLocks
+
+                locks = locked.enter_context(closing(StatementLocks(self._dispatcher.home)))
+                # Its branch would keep other large writes of the table waiting too.
+                if (yield from locks.lock_writes(self._writes, before_waiting=prepared.close)):
+                    yield from self._prepare(request, prepared)
             yield from self._claims.take_steps()
-            sent = Pending()
-            if self.is_large and self._dispatcher.locking.is_default:
-                yield from self._send_between_transactions(request, sent)
+            if takes_locks:
+                self._dispatcher.backend.submit_batch((request,), (sent,))
             else:
                 self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
 
-    def _send_between_transactions(self, request: Request, sent: Pending) -> Steps[None]:
-        """Like `send`, for a write that a transaction would take far longer to execute."""
-        from crescando.transactions.locks.table_locks import between_transactions
-
-        sent.sessions = self._dispatcher.sessions
-        submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,))
-        if not (yield from between_transactions(self._dispatcher.home, _schema(self._request), submit, sent)):
-            sent.fail(_RowsLockedError())
+    def _prepare(self, request: Request, branches: ExitStack) -> Steps[None]:
+        """Have storage prepare a large or lengthening write, in the table and in each of its forks."""
+        turn = None if self._estimate is None else self._estimate.turn
+        parts = [(self._lengthening if turn is None else self._writes, request)]
+        for each in () if turn is None or self._passage is None else self._passage.writes:
+            parts.append(([replace(each, schema=self._request.schema)], each))
+        for writes, sent in parts:
+            if writes:
+                preparation = branches.enter_context(closing(Preparation(self._dispatcher)))
+                yield from preparation.steps(writes, sent, turn, self._check_wanted)
 
     def _check_wanted(self) -> None:
         if self.is_withdrawn:
@@ -624,12 +644,9 @@ class AtomicWrite:
 
     def _reading_first(self) -> Steps[WriteOutcome]:
         """Run a write whose returned rows storage might not be able to send."""
-        if self.is_plain and not self._request.is_atomic:
-            self._is_partial = not any(
-                _schema(x).is_constrained or x.shape.checks_length for x in self._writes
-            )
+        self._keep_partial()
         try:
-            return (yield from self._by_size(is_large=True))
+            return (yield from self._by_route(is_large=True))
         except TransactionTooLargeError as error:
             raise TransactionTooLargeError(
                 f"the write to table {_schema(self._request).name!r} would return too much data, and was "
@@ -697,32 +714,42 @@ class AtomicWrite:
         else:
             yield from self._in_transaction(commits=False)
 
-    def _by_size(self, *, is_large: bool) -> Steps[WriteOutcome]:
-        """Run a write that needs its rows in the client: as a merge or in a transaction."""
-        with confirmed_errors() if is_large else nullcontext():
-            if is_large and (outcome := (yield from self._merged(has_alternative=True))) is not None:
-                return outcome
-            try:
-                return (yield from self._in_transaction(commits=True))
-            except TransactionTooLargeError:
-                with confirmed_errors():
-                    if (outcome := (yield from self._merged(has_alternative=False))) is None:
-                        raise
-                return outcome
+    def _by_route(self, *, is_large: bool) -> Steps[WriteOutcome]:
+        """Run a write that needs its rows in the client: in a transaction, or as a merge."""
+        write = self._request
+        facts = WriteFacts(
+            Form.MATCHED,
+            needs_transaction=True,
+            n_rows=write_paths.rows_if(is_large=is_large),
+            can_stage=not (write.steps or write.shape.columns or write.numbered is not None),
+            is_table_busy=write_paths.is_busy(self._dispatcher.catalog(), _schema(write)),
+            is_starved=self._is_starved and self._direct is None,
+        )
 
-    def _merged(self, *, has_alternative: bool) -> Steps[WriteOutcome | None]:
-        """Run the write as a merge, or return None if it cannot be one."""
+        def attempt(choice: Choice) -> Steps[WriteOutcome]:
+            if choice.route is Route.STAGED:
+                return self._merged(takes_turn=choice.is_last)
+            return self._in_transaction(commits=True, rows_max=None if choice.is_last else choice.rows_max)
+
+        return write_paths.follow_routes(facts, attempt)
+
+    def _merged(self, *, takes_turn: bool) -> Steps[WriteOutcome]:
+        """Run the write as a merge."""
         from crescando.transactions.merging.merge import LargeChange
         from crescando.transactions.merging.requests import merge_request
 
         write, dispatcher, done = self._request, self._dispatcher, Pending()
-        if write.steps or write.shape.columns or write.numbered is not None:
-            return None
+        if takes_turn and self._is_overlapping and (fenced := self._fenced):
+            yield from await_change(dispatcher, fenced[0])
+            raise _WaitedError
 
         def run() -> None:
             try:
-                change = LargeChange(dispatcher, _schema(write), TIMEOUT_S_MAX - 1, self._check_wanted)
-                outcome = merge_request(change, write, has_alternative=has_alternative)
+                change = LargeChange(
+                    dispatcher, _schema(write), TIMEOUT_S_MAX - 1, self._check_wanted, takes_turn=takes_turn
+                )
+                with closing(change):
+                    outcome = merge_request(change, write)
             except Exception as error:  # noqa: BLE001  # The steps receive it.
                 done.set_exception(error)
             else:
@@ -730,23 +757,16 @@ class AtomicWrite:
 
         WorkerPool(1, "crescando-merge").submit(Future(), run)  # It blocks, and these steps must not.
         yield done
+        if isinstance(done.exception(), TableChangedError):
+            raise SchemaChanged
+        # A transaction needs no room for staged rows, and can reject single rows.
+        rejections = [RowsRejectedError] if self._is_partial else []
         try:
-            outcome: WriteOutcome = done.result()
-        except TableChangedError:
-            raise SchemaChanged from None
-        except (
-            UnmergeableError,
-            MemoryFullError,
-            RowsRejectedError,
-            ReadFailedError,
-            TypeMismatchError,
-        ) as error:
-            # A transaction needs no room for staged rows, and can reject single rows.
-            is_final = not has_alternative and not isinstance(error, UnmergeableError)
-            if is_final or (isinstance(error, RowsRejectedError) and not self._is_partial):
-                raise
+            with declining(MemoryFullError, ReadFailedError, TypeMismatchError, *rejections):
+                outcome: WriteOutcome = done.result()
+        except UnmergeableError:
             yield from self._follow_lock()
-            return None
+            raise
         return outcome
 
     def _follow_lock(self) -> Steps[None]:
@@ -759,7 +779,7 @@ class AtomicWrite:
             self._request = bound_to(self._request, new)
             self._writes = [self._request]
 
-    def _in_transaction(self, *, commits: bool) -> Steps[WriteOutcome]:
+    def _in_transaction(self, *, commits: bool, rows_max: int | None = None) -> Steps[WriteOutcome]:
         from crescando.transactions.dispatcher import TransactionDispatcher
 
         transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
@@ -774,7 +794,11 @@ class AtomicWrite:
                     outcomes += yield from transaction.load_steps(list(parts), sources)
                 else:
                     outcomes += yield from transaction.write_steps(
-                        list(parts), sources, has_keys=self._generation.has_keys, is_partial=self._is_partial
+                        list(parts),
+                        sources,
+                        has_keys=self._generation.has_keys,
+                        is_partial=self._is_partial,
+                        rows_max=rows_max,
                     )
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:

@@ -23,6 +23,7 @@ from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request
 from crescando.sql.tree import LockStrength
+from crescando.transactions import write_paths
 from crescando.transactions.buffer.layout import (
     Predicate,
     TableLayout,
@@ -32,7 +33,6 @@ from crescando.transactions.buffer.layout import (
     projector,
     shifted,
 )
-from crescando.transactions.buffer.locking_overlay import LISTED_MAX
 from crescando.transactions.buffer.lookups import Found
 from crescando.transactions.buffer.overlay import (
     FETCHES_MAX,
@@ -207,7 +207,7 @@ class KeylessLockingOverlay(KeylessOverlay):
         rows = stored + [row for _, row, _ in self._matching(where, parameters, self._local_rows())]
         if self._fetched or request is self._truncation:
             return request
-        if len(stored) > max(LISTED_MAX, self.reads.sender.rows_max or 0):
+        if len(stored) > max(write_paths.LISTED_ROWS, self.reads.sender.rows_max or 0):
             return request
         self._expect_locked(stored)
         self._listed += self._add_stored(stored)

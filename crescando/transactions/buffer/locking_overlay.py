@@ -41,9 +41,6 @@ from crescando.transactions.locks.moves import Trail
 from crescando.transactions.sender import Sender
 from crescando.types import NO_POSITION, Position
 
-LISTED_MAX = 10_000
-"""A write that finds more rows, but has no large path, is validated by its predicate."""
-
 
 class LockingOverlay(KeyedOverlay):
     """`_locked` holds the stored rows that the commit validates; `_base` can also have outdated ones."""
@@ -350,7 +347,10 @@ class LockingOverlay(KeyedOverlay):
         with self._rounds.trails.recording(layout.shared_id) as trail:
             keys = yield from self._keys(search)
             # Beside another transaction's fork, a write is large only for lack of its own.
-            if len(keys) <= max(LISTED_MAX, self._sender.rows_max or 0) and request is not self._truncation:
+            if (
+                len(keys) <= max(write_paths.LISTED_ROWS, self._sender.rows_max or 0)
+                and request is not self._truncation
+            ):
                 self._is_replayable = False
                 claimed = yield from self._claim_following(keys, search, trail, strength)
                 return (dict(self._current(claimed)) | dict(local)).items()

@@ -59,9 +59,6 @@ from crescando.transactions.sender import Sender
 from crescando.transactions.write_paths import LargeWriteError
 from crescando.types import FULL_RING
 
-CHANGED_MAX = 1 << 20
-"""Maximum number of rows that one update or delete may fetch into the client, if it has no other path."""
-
 _SLICE_ROWS = 128
 """An update that computes strings can pause after so many rows."""
 
@@ -241,6 +238,10 @@ class Overlay:
         """Return what the commit does to the identities of stored rows."""
         raise NotImplementedError
 
+    def written_names(self) -> list[Name]:
+        """Return the lock names of the rows that it has written."""
+        return self._names(self._rows if self.layout.key_indices else self.moves())
+
     def claim(self, keys: Iterable[Values]) -> Steps[None]:
         """Prepare for `KeyedOverlay.current` on the keys of an insert."""
         yield from ()
@@ -339,9 +340,9 @@ class Overlay:
     def _require_room(self, n_rows: int, n_locks: int = 0) -> None:
         if (rows_max := self.reads.sender.rows_max) is not None and n_rows > rows_max:
             raise LargeWriteError(f"the statement changes over {rows_max:,} rows")
-        if n_rows > CHANGED_MAX:
+        if n_rows > (rows_max := write_paths.CHANGED_MAX):
             raise TransactionTooLargeError(
-                f"this statement must copy its rows to the client, and so can change at most {CHANGED_MAX:,} "
+                f"this statement must copy its rows to the client, and so can change at most {rows_max:,} "
                 f"rows of table {self.layout.schema.name!r}; change them in parts"
             )
         claim_rows(n_rows, len(self.layout.indices), n_locks)

@@ -14,9 +14,11 @@ from itertools import chain
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX
+from crescando.client.execution.locks import await_change
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.fence_holders import are_unwritten, await_statement
 from crescando.client.locks.locker import Locker
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind
@@ -110,7 +112,7 @@ def commit(
         yield pending
         if not (_is_outdated(pending) or (yield from _await_load(pending, request, locker))):
             return position_of(pending)
-    return (yield from resend(sender, request, on_sent, locker))
+    return (yield from resend(sender, request, overlays, on_sent, locker))
 
 
 def are_temporary(tables: Iterable[TableSchema | None]) -> bool:
@@ -137,6 +139,7 @@ def _await_load(commit: Pending, request: Request, locker: Locker | None) -> Ste
 def resend(
     sender: Sender,
     request: Request,
+    overlays: Sequence[Overlay],
     on_sent: Callable[[], None],
     locker: Locker | None,
     held: Container[int] = (),
@@ -144,17 +147,19 @@ def resend(
     """Send a commit whose tables have new but equivalent versions. The checks find any change of the rows.
 
     With a `locker` it waits for locks, since applications that take row locks do not expect to retry.
-    The transaction itself has fenced the tables that it has `held`.
+    Otherwise it waits only for the fences of a running statement. Its own are on the `held` tables.
     """
     backend, n_resends = sender.home.backend, 0
     unexplained: Sequence[TableSchema] = ()
+    tables: Sequence[TableSchema] = ()
     while True:
         sender.check_running()
         yield backend.refresh_catalog()
         if locker is not None and locker.error is not None:
             raise locker.error
-        tables = current_tables(sender, request.steps)
-        passing, passage = passing_fences(sender, for_versions(request, tables), held)
+        earlier, tables = tables, current_tables(sender, request.steps)
+        unreserved = yield from _unreserved(sender, [x for x in tables if x.id not in held], overlays)
+        passing, passage = passing_fences(sender, for_versions(request, tables), held, unreserved)
         written = {each.shape.table for each in request.steps if each.shape.kind is not Kind.READ}
         is_blocked: bool | None = passing is None or any(
             each.blocks_writes and each.id in written for each in tables
@@ -172,23 +177,55 @@ def resend(
                         return position_of(pending)
                     unexplained = tables  # A fork is filled, and committed, without a new version.
         locked = [each for each in tables if each.locked_by and each.id not in held]
-        n_resends = 0 if is_blocked and locked else n_resends + 1
-        if n_resends > RESENDS_MAX or (is_blocked and locker is None):
-            backend.locks.report_wait(locked)
+        has_met_fence = tables != earlier and any(each.fence for each in (*tables, *earlier))
+        n_resends = 0 if has_met_fence or (is_blocked and locked) else n_resends + 1
+        if is_blocked and locked:
+            obstacle = yield from _obstacle(sender, for_versions(request, tables), locked, unreserved)
+            if locker is not None:
+                yield from locker.await_logged(TableState.of(obstacle), obstacle)
+            elif not (yield from _await_statement(sender, obstacle)):
+                backend.locks.report_wait([obstacle])
+                raise ConflictError(f"{locked_reason(obstacle)}; run the transaction again")
+        elif n_resends > RESENDS_MAX or (is_blocked and locker is None):
             raise ConflictError(f"{locked_reason((locked or tables)[0])}; run the transaction again")
-        if is_blocked and locked and locker is not None:
-            obstacle = yield from _obstacle(sender, for_versions(request, tables), locked)
-            yield from locker.await_logged(TableState.of(obstacle), obstacle)
 
 
-def _obstacle(sender: Sender, commit: Request, locked: Sequence[TableSchema]) -> Steps[TableSchema]:
+def _unreserved(
+    sender: Sender, tables: Sequence[TableSchema], overlays: Sequence[Overlay]
+) -> Steps[list[int]]:
+    """Return the tables whose holders confirm that they have written none of the commit's rows."""
+    found = []
+    for table in (each for each in tables if each.fence is not None and each.fence.reserved is not None):
+        names = [name for x in overlays if x.layout.schema.id == table.id for name in x.written_names()]
+        if (yield from are_unwritten(sender.home.backend.locks.questions, table, names)):
+            found.append(table.id)
+    return found
+
+
+def _await_statement(sender: Sender, table: TableSchema) -> Steps[bool]:
+    """If a table may be fenced only for a running statement, wait for that and return True."""
+    backend = sender.home.backend
+    if table.fence is None:
+        return False
+    if not table.fence.is_lasting:
+        yield from await_change(sender.home.unordered, table)
+    elif not (yield from await_statement(backend.locks.questions, table)):
+        yield (refreshed := backend.refresh_catalog())
+        return bool(refreshed.result().get(table.name) != table)
+    return True
+
+
+def _obstacle(
+    sender: Sender, commit: Request, locked: Sequence[TableSchema], unreserved: Container[int]
+) -> Steps[TableSchema]:
     """Return one of some locked tables whose lock stops a commit."""
     steps = steps_of(commit)
     for table in locked[:-1]:
         own = [each for each in steps if each.shape.table == table.id]
         if table.blocks_writes and any(each.shape.kind is not Kind.READ for each in own) and not table.fence:
             return table
-        passage = passage_for(sender.home, own + [x for x in steps if not (x.schema and x.schema.fence)])
+        unfenced = [x for x in steps if not (x.schema and x.schema.fence)]
+        passage = passage_for(sender.home, own + unfenced, unreserved=unreserved)
         with suppress(SchemaChanged):
             if passage is not None and (yield from passage.is_open(sender.home)):
                 continue
@@ -213,12 +250,12 @@ def locked_reason(table: TableSchema) -> str:
 
 
 def passing_fences(
-    sender: Sender, commit: Request, held: Container[int] = ()
+    sender: Sender, commit: Request, held: Container[int] = (), unreserved: Container[int] = ()
 ) -> tuple[Request | None, Passage | None]:
     """Return a commit as it must be sent, or None if it must wait, and what has been added to it."""
     if not any(each.schema and each.schema.fence for each in commit.steps):
         return commit, None
-    passage = passage_for(sender.home, steps_of(commit), held=held)
+    passage = passage_for(sender.home, steps_of(commit), held=held, unreserved=unreserved)
     return None if passage is None else passage.added_to(commit), passage
 
 

@@ -62,6 +62,8 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
     except (SchemaChanged, RefusedError) as error:
         ending.is_sent = False
         yield (refreshed := work.backend.refresh_catalog())
+        if isinstance(error, SchemaChanged) and work.follow_versions():
+            return (yield from complete(work, has_writes=has_writes))
         catalog, used = refreshed.result(), [each.layout.schema for each in work.overlays.values()]
         has_schema_changes = work.draft is not None and work.draft.is_used
         is_same = not (has_schema_changes and is_contention(error)) and all(
@@ -86,7 +88,7 @@ def _commit_forks(work: Workspace, ending: Ending) -> Steps[int]:
         table = draft.catalog.stored[fork.origin]
         writes += layout_of(work.home, fork).noop_write(), fork_write(table, fork.id)  # The fork must exist.
     request = commit_request(reads, writes, locker.listed() if locker else (), work.backend.request_bytes_max)
-    steps = resend(sender, request, ending.mark_sent, locker, held=draft.fenced_ids())
+    steps = resend(sender, request, overlays, ending.mark_sent, locker, held=draft.fenced_ids())
     position = yield from ending.claiming(steps)
     if (released := draft.close()) is not None:
         yield released  # The session's next statement must not meet the fences.

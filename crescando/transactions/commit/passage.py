@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.table import LockTable
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
@@ -70,11 +69,17 @@ def steps_of(commit: Request) -> list[Request]:
 
 
 def passage_for(
-    session: Dispatcher, steps: Sequence[Request], *, compares: bool = True, held: Container[int] = ()
+    session: Dispatcher,
+    steps: Sequence[Request],
+    *,
+    compares: bool = True,
+    held: Container[int] = (),
+    unreserved: Container[int] = (),
 ) -> Passage | None:
     """Return how some checks and writes can pass the fences of their tables, or None if they must wait.
 
-    Unless it `compares`, forks are ignored. So are the fences of the tables that the caller has `held`.
+    Unless it `compares`, forks are ignored. So are the fences of the tables that the caller has `held`,
+    and `Fence.reserved` of the `unreserved` ones.
     """
     passage, seeds = Passage([], []), count(int.from_bytes(session.nonce()[:7])).__next__
     writes = [each for each in steps if each.shape.kind is not Kind.READ and not _is_void(each)]
@@ -83,8 +88,7 @@ def passage_for(
         if table.id in held:
             continue
         layout, own = layout_of(session, table), [each for each in writes if each.shape.table == table.id]
-        sees_locks = session.locking.is_default and LockTable.of(session).sees_implicit(table)
-        for fence in filter(None, (table.fence, None if sees_locks else table.fence.reserved)):
+        for fence in filter(None, (table.fence, None if table.id in unreserved else table.fence.reserved)):
             if (guards := fence_guards(layout, fence, own, seeds())) is None:
                 return None
             passage.checks.extend(each.check() for each in guards)

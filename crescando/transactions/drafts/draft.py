@@ -49,7 +49,7 @@ from crescando.transactions.commit.publication import publish_steps
 from crescando.transactions.drafts.backend import DraftBackend, DraftDispatcher
 from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
-from crescando.transactions.drafts.rows import FLUSHED_MAX, BufferedRows
+from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.sender import Sender
 from crescando.types import HIDDEN
@@ -252,11 +252,11 @@ class Draft:
 
     @property
     def has_only_forks(self) -> bool:
-        """Whether it has forks, changes no definition, and has little enough buffered for one commit."""
+        """Whether it changes no definition, and has forks or else writes to tables that others can use."""
         fenced, tables = self.fenced_ids(), self.catalog.definitions.tables
-        others = [each for key, each in tables.items() if key not in fenced]
-        are_forks = bool(others) and all(each is not None and each.origin in fenced for each in others)
-        return are_forks and sum(len(each.log) for each in self.rows.overlays.values()) <= FLUSHED_MAX
+        if others := [each for key, each in tables.items() if key not in fenced]:
+            return all(each is not None and each.origin in fenced for each in others)
+        return not are_temporary(each.layout.schema for each in self.rows.overlays.values() if each.log)
 
     def set_fences(self, fences: Mapping[int, Fence], locks: Sequence[TableSchema] = ()) -> None:
         """Change the fences of tables, but not their forks. It holds them all, apart from the new `locks`."""

@@ -1,4 +1,4 @@
-"""End a transaction that keeps fences while it is idle."""
+"""End an idle transaction once another session waits for the rows of its large writes."""
 
 from __future__ import annotations
 
@@ -13,9 +13,6 @@ from crescando.protocol.branches import BranchReply, Waiting
 from crescando.transactions.forks.owner import Owner
 
 TICK_S = 0.25
-
-UNWANTED_FACTOR = 60
-"""While nobody waits for it, a transaction can be idle for this multiple of `LockSettings.idle_s`."""
 
 
 class IdleWatch:
@@ -42,8 +39,6 @@ class IdleWatch:
             if error := fatal or (work.locker and work.locker.error):
                 if work.ending is None:
                     work.abort(error)
-            elif tables and 0 < UNWANTED_FACTOR * limit_s <= idle_s:
-                work.abort(_expired(f"{UNWANTED_FACTOR * limit_s:g} s after a large write"))
             elif tables and 0 < limit_s <= idle_s:
                 for process in self._backend.responding_storages():
                     asked = self._backend.ask(process, partial(Waiting, tables=tables, is_holder=True))

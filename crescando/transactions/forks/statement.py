@@ -11,15 +11,14 @@ from msgspec.structs import replace
 from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.alteration.validation import Rows, verify
+from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import Locked, interruptibly
+from crescando.client.execution.locks import Locked
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
-from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
 from crescando.engine.guard import unguarded
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.errors import (
     OUTDATED,
     ConflictError,
@@ -32,16 +31,14 @@ from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
-from crescando.sql.tree import LockStrength
 from crescando.transactions.buffer.deferral import ALL_ROWS
-from crescando.transactions.buffer.layout import layout_of
-from crescando.transactions.commit.fences import NOTHING, everything, fenced_rows, predicate_of
+from crescando.transactions.commit.fences import NOTHING, everything, fence_for, fenced_rows
 from crescando.transactions.drafts.backend import DraftDispatcher, PrivateBackend
 from crescando.transactions.flights import TOO_LATE, without_frames
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.tables import ForkedTables
+from crescando.transactions.locks.claims import RowClaim
 from crescando.transactions.locks.load_locks import LoadLocks
-from crescando.transactions.merging.changes import TableChanges
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange
 from crescando.transactions.versions import has_same_definition
@@ -61,14 +58,20 @@ class ForkingOwner(Owner, Protocol):
 class ForkedChange(LargeChange):
     """A `LargeChange` whose tables are those of a transaction. It is also their `PrivateTables`."""
 
-    def __init__(self, work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check) -> None:
+    def __init__(
+        self, work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check, *, takes_turn: bool
+    ) -> None:
         self._work, self.forks = work, work.use_forks()
+        self.forks.takes_turn, self.forks.wants_rows, self.locks = takes_turn, False, self.forks.locks
+        self._target = table.name
         self._loaded: TableSchema | None = None
         """The table of a load, without its deferred constraints."""
         self._deferred: list[tuple[str, ForeignKey | Unique, bool]] = []
         self._latest: tuple[object, object, object, Catalog] = None, None, None, {}
         backend = PrivateBackend(work.home.unordered.backend, self.forks.draft, self._catalog)
-        super().__init__(DraftDispatcher(work.home, self, backend), table, timeout_s, check)
+        super().__init__(
+            DraftDispatcher(work.home, self, backend), table, timeout_s, check, takes_turn=takes_turn
+        )
         self.is_serializable = not work.mode.is_read_committed
 
     def _catalog(self) -> Catalog:
@@ -88,10 +91,10 @@ class ForkedChange(LargeChange):
             super().require_support(unknown)
             self.forks.supported.update(each.stable_id for each in unknown)
 
-    def forked(self, tables: Collection[TableSchema], *, may_give_up: bool) -> list[TableSchema]:
+    def forked(self, tables: Collection[TableSchema]) -> list[TableSchema]:
         """Return forks of tables that the statement can write."""
         self.require_support(tables)
-        self.forks.fork([each.name for each in tables], may_give_up=may_give_up)
+        self.forks.fork([each.name for each in tables])
         forks = [self.forks.table(each.name) for each in tables]
         if not all(map(has_same_definition, tables, forks)):
             raise TableChangedError
@@ -99,73 +102,76 @@ class ForkedChange(LargeChange):
 
     def lock_rows(self, write: Request) -> None:
         """Wait for the transactions that have locked rows of an update or delete, and stop later ones."""
-        table, assigned = write.schema, [each.column for each in write.shape.assignments]
-        assert table is not None
-        self._await_locks(write, LockStrength.NO_KEY_UPDATE if assigned else LockStrength.UPDATE)
-        self._reserve(table, assigned, fenced_rows(write))
+        assert write.schema is not None
+        self.block(self.locks.acquire([RowClaim.of_write(self.session, write)]))
+        assigned = [each.column for each in write.shape.assignments]
+        fences = {write.schema.name: self._reserve(write.schema, assigned, fenced_rows(write))}
+        if self.is_serializable:
+            self.forks.retain({write.schema.name: fence_for(write, admits_inserts=False)})
+        self.forks.protect(fences, is_lasting=False)
 
-    def _await_locks(self, rows: Request, strength: LockStrength, *, has_new_keys: bool = False) -> None:
-        assert rows.schema is not None
-        if (locks := self.forks.row_locks(rows.schema)) is not None:
-            interruptibly(locks.begin(rows, strength, has_new_keys=has_new_keys), flush=self.backend.flush)
+    def _reserve(self, fork: TableSchema, assigned: Iterable[int], rows: tuple[bytes, bytes] | None) -> Fence:
+        """Have other writers ask before they change rows that may stay equal, and return that fence.
 
-    def _reserve(self, fork: TableSchema, assigned: Iterable[int], rows: tuple[bytes, bytes] | None) -> None:
-        """Keep other clients from rows that may stay equal. Without `assigned` columns, it covers all."""
-        if not self.is_serializable:
-            columns = tuple(assigned) or everything(fork).columns
-            self.forks.reserve(fork, Fence(columns, admits_inserts=True, rows=rows, is_lasting=True))
+        It has all columns if none is `assigned`, or if the transaction depends on what it has read of them.
+        """
+        columns = () if self.is_serializable else tuple(assigned)
+        fence = Fence(columns or everything(fork).columns, admits_inserts=True, rows=rows, is_lasting=True)
+        self.forks.reserve(fork, fence)
+        return fence
 
-    def before_commit(self, changes: TableChanges, seed: int) -> None:
-        """See `LargeChange.before_commit`."""
-        if (locks := self.forks.row_locks(changes.table)) is not None:
-            for hashes in filter(None, (changes.updated_rows, changes.deleted_rows)):
-                locks.note_rows(identifying_key(with_row_key(changes.table)), hashes, seed)
-
-    def before_reading(self, tables: Iterable[TableSchema], *, may_give_up: bool) -> None:
+    def before_reading(self, tables: Iterable[TableSchema]) -> None:
         """See `LargeChange.before_reading`."""
         self.forks.leave_snapshot()
         self.forks.draft.require_created(read := list(tables))
         if written := [each for each in read if self.forks.is_written(each.name)]:
-            self.forked(written, may_give_up=may_give_up)
+            self.forked(written)
         for each in (each for each in read if each.followed and self.is_serializable):
             overlay = self._work.overlay_of(each)  # No fence stops a follower.
             self.wait(overlay.reads.record_table(overlay.layout))
             overlay.is_used = True
 
     @contextmanager
-    def fencing(self, footprint: Footprint, *, may_give_up: bool) -> Iterator[Locked]:
+    def locking_tables(self, footprint: Footprint) -> Iterator[None]:
+        """See `LargeChange.locking_tables`. The transaction keeps them, and forks those that it writes."""
+        forks, names = self.forks, footprint.fences()
+        forks.leave_snapshot()
+        for name in names:
+            mode = LockMode.ROW_EXCLUSIVE if name in footprint.effects else LockMode.LOCKED_ROWS
+            if not has_same_definition(footprint.catalog[name], forks.hold(name, mode)):
+                raise RefusedError(OUTDATED)
+        self.forked([footprint.catalog[x] for x in names if x in footprint.effects or forks.is_written(x)])
+        yield
+
+    @contextmanager
+    def fencing(self, footprint: Footprint) -> Iterator[Locked]:
         """See `LargeChange.fencing`."""
         forks, fences = self.forks, footprint.fences()
-        forks.leave_snapshot()
-        for name in fences:
-            mode = LockMode.ROW_EXCLUSIVE if name in footprint.effects else LockMode.LOCKED_ROWS
-            if not has_same_definition(
-                footprint.catalog[name], forks.hold(name, mode, may_give_up=may_give_up)
-            ):
-                raise RefusedError(OUTDATED)
-        written = [footprint.catalog[x] for x in fences if x in footprint.effects or forks.is_written(x)]
-        self.forked(written, may_give_up=may_give_up)
         for name, effects in footprint.effects.items():
             table, fence = forks.table(name), fences[name]
             assigned = sorted(table.column(each).id for each in effects.assigned)
             fences[name] = replace(fence, columns=tuple(sorted({*fence.columns, *assigned})))
-            if effects.assigned or effects.deletes:
-                rows = layout_of(self.session, table).delete(*predicate_of(effects.rows))
+            if effects.assigned or effects.deletes or self.is_serializable:
                 removes = effects.deletes or footprint.moves_rows(name)
-                strength = LockStrength.UPDATE if removes else LockStrength.NO_KEY_UPDATE
-                self._await_locks(rows, strength, has_new_keys=name in dict(footprint.uniques))
                 self._reserve(table, () if removes else assigned, effects.rows)
-        for name in sorted({each.key.table for each in footprint.referencing} - footprint.effects.keys()):
-            parents = layout_of(self.session, forks.table(name)).read(None, ())
-            self._await_locks(parents, LockStrength.KEY_SHARE)
-        forks.protect(fences, is_lasting=self.is_serializable)
+        forks.protect(fences, is_lasting=False)
         yield {name: forks.table(name) for name in fences}
+        if not forks.is_writing:  # It is about to wait for transactions that must be able to commit.
+            forks.narrow()
 
-    def begin_load(self, table: TableSchema, *, matches_rows: bool, may_give_up: bool) -> TableSchema:
-        """Return the fork for a load through `dispatcher`. It `matches_rows` unless duplicates fail it."""
-        (fork,) = self.forked([table], may_give_up=may_give_up)
-        if matches_rows and self.is_serializable:
-            self.forks.protect({fork.name: replace(everything(fork), admits_inserts=True)}, is_lasting=True)
+    def on_claimed(self, footprint: Footprint) -> None:
+        """See `LargeChange.on_claimed`."""
+        if self.is_serializable:
+            self.forks.retain(footprint.serializable_fences())
+
+    def begin_load(self, table: TableSchema) -> TableSchema:
+        """Return the fork for a load through `dispatcher`."""
+        for name in sorted({each.table for each in table.enforced if isinstance(each, ForeignKey)}):
+            # Even a deferred key needs its parent at the commit, when the two could no longer take turns.
+            while (parent := self.forks.table(name)).fence is not None and parent.fence.is_lasting:
+                self.forks.await_holder(parent)
+        (fork,) = self.forked([table])
+        self.forks.takes_turn = True  # It now consumes its rows.
         keys = [each for each in fork.established if isinstance(each, ForeignKey | Unique)]
         if deferred := [each for each in keys if self.defers(fork, each)]:
             kept = tuple(each for each in fork.constraints if each not in deferred)
@@ -175,15 +181,11 @@ class ForkedChange(LargeChange):
 
     def load_locks(self) -> LoadLocks:
         """Return the row locks for that load."""
-        return LoadLocks(self.dispatcher, self.check, self._work.locker, self._before_upsert)
+        return LoadLocks(self.dispatcher, self.check, self.locks, self._before_load)
 
-    def _before_upsert(self, fork: TableSchema, pages: Iterable[Columns]) -> None:
-        self._reserve(fork, (), None)
-        if (locks := self.forks.row_locks(fork)) is not None:
-            hashes, seed = HashBag(), self._work.sender.seed() >> 8
-            for page in pages:
-                hashes.add(hashes_of([page[name] for name in fork.declared_key], seed))
-            locks.note_rows(fork.declared_key, hashes, seed)
+    def _before_load(self, load: LoadPlan) -> None:
+        if load.write == "upsert" or (load.rule == "keep" and self.is_serializable):
+            self.forks.protect({load.table.name: self._reserve(load.table, (), None)}, is_lasting=False)
 
     # `PrivateTables`.
 
@@ -192,8 +194,8 @@ class ForkedChange(LargeChange):
         forks, fences = self.forks, {each.name: each.fence or everything(each) for each in tables}
         with self.waiting():
             for name in sorted(fences):
-                forks.hold(name, LockMode.LOCKED_ROWS, may_give_up=False)
-            forks.fork(filter(forks.is_written, fences), may_give_up=False)
+                forks.hold(name, LockMode.LOCKED_ROWS)
+            forks.fork(filter(forks.is_written, fences))
             forks.protect(fences, is_lasting=False)
         forks.draft.require_created(map(forks.table, fences))
         return {name: self._catalog()[name] for name in fences}
@@ -246,6 +248,9 @@ class ForkedChange(LargeChange):
             _require_rollback(work)
         for name, key, is_gained in self._deferred if error is None else ():
             work.enforcement.deferred.add(name, key, {ALL_ROWS: is_gained})
+        target = self.forks.draft.catalog.current().get(self._target)
+        if error is None and target is not None and target.origin >= 0:
+            self.locks.keep(target, is_serializable=self.is_serializable)
         try:
             self.forks.end_statement()
             if work.needs_snapshot and not self.forks.draft.is_closed:
@@ -276,7 +281,7 @@ def _require_rollback(work: ForkingOwner) -> None:
 
 @contextmanager
 def forked_change(
-    work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check
+    work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check, *, takes_turn: bool
 ) -> Iterator[ForkedChange]:
     """Run a statement in a ``with`` block. The caller keeps the transaction's other statements waiting."""
 
@@ -285,7 +290,7 @@ def forked_change(
         work.sender.check_running()
         change.forks.draft.check_open()
 
-    change = ForkedChange(work, table, timeout_s, check_all)
+    change = ForkedChange(work, table, timeout_s, check_all, takes_turn=takes_turn)
     change.forks.is_writing = False
     try:
         with change.waiting():
@@ -300,7 +305,9 @@ def forked_change(
         change.check = check
 
 
-def in_worker(work: ForkingOwner, table: TableSchema, action: Callable[[ForkedChange], T]) -> Steps[T]:
+def in_worker(
+    work: ForkingOwner, table: TableSchema, action: Callable[[ForkedChange], T], *, takes_turn: bool
+) -> Steps[T]:
     """Run a statement for steps, which must not block. Later statements wait even if it is cancelled."""
     done, is_cancelled = Future[T](), False
 
@@ -309,7 +316,7 @@ def in_worker(work: ForkingOwner, table: TableSchema, action: Callable[[ForkedCh
             raise ReadCancelledError("the statement was cancelled and had no effect")
 
     def run() -> T:
-        with forked_change(work, table, TIMEOUT_S_MAX - 1, check) as change:
+        with forked_change(work, table, TIMEOUT_S_MAX - 1, check, takes_turn=takes_turn) as change:
             return action(change)
 
     forks = work.use_forks()

@@ -6,12 +6,14 @@ Invariants:
 - No other session changes a row that differs between a table and one of its forks.
 - The commit cannot validate a read of a fork that has changed since. Before a fork changes, such reads are
   therefore validated, and added to the fence.
+- While a statement writes, the fence covers all rows that it may write. Its claims are kept before the fence
+  narrows again, so `has_written` is exact for every version of the table.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
@@ -20,8 +22,10 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.execution.locks import interruptibly, result_steps
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.locks.table import LockTable
 from crescando.errors import RefusedError, TableChangedError, is_contention
 from crescando.locking.modes import LockMode
+from crescando.locking.queues import Name
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.buffer.overlay import Overlay
@@ -29,7 +33,7 @@ from crescando.transactions.commit.fences import NOTHING, everything, fence_for,
 from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
-from crescando.transactions.forks.row_locks import ForkLocks
+from crescando.transactions.locks.implicit import LargeLocks
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.versions import bound_to, has_same_definition
 
@@ -45,19 +49,25 @@ class ForkedTables:
         Whether the current statement has sent its write, so that only a rollback can undo it.
     supported : set of int
         The `stable_id` of the tables that storage is known to be able to fork.
+    takes_turn, wants_rows : bool
+        Whether the current statement waits for another transaction's fork, and whether it needs its rows.
     """
 
     def __init__(self, work: Owner, draft: Draft) -> None:
         self._work: Owner = weakref.proxy(work)
         self.draft, self.watch = draft, IdleWatch(work)
-        self.is_writing = False
+        self.is_writing = self.takes_turn = self.wants_rows = False
+        self.locks = LargeLocks(work.home.unordered, work.locker)
         self.supported: set[int] = set()
         self._lasting: dict[int, Fence] = {}
         self._passing: dict[int, Fence] = {}
         """The fences of the current statement."""
         self._reserved: dict[int, dict[int, Fence]] = {}
         """By table and by fork, the parts of `Fence.reserved`."""
-        self._row_locks: dict[int, ForkLocks] = {}
+        self._session, table = work.home.unordered, LockTable.of(work.home)
+        with table.mutex:
+            table.fence_holders.add(self)
+        table.open()
 
     def current(self, table: TableSchema) -> TableSchema:
         """Return what has taken the place of a table since a statement was planned. It does not block."""
@@ -85,7 +95,7 @@ class ForkedTables:
 
     # Fences.
 
-    def hold(self, name: str, mode: LockMode, *, may_give_up: bool) -> TableSchema:
+    def hold(self, name: str, mode: LockMode) -> TableSchema:
         """Lock a table in the catalog; a shared one with a fence that protects nothing yet."""
         work, draft = self._work, self.draft
         while (table := self.table(name)).shared_id not in draft.catalog.stored:
@@ -93,7 +103,7 @@ class ForkedTables:
                 if table.namespace.is_temporary:
                     draft.lock([table])
                 elif table.locked_by:
-                    self._await_holder(table, may_give_up=may_give_up)
+                    self.await_holder(table)
                 else:
                     self.leave_snapshot()
                     interruptibly(work.await_table(table, mode))
@@ -105,21 +115,22 @@ class ForkedTables:
                 interruptibly(result_steps(work.backend.refresh_catalog()))
         return table
 
-    def _await_holder(self, table: TableSchema, *, may_give_up: bool) -> None:
+    def await_holder(self, table: TableSchema) -> None:
+        """Wait until another session's lock on a table has changed, or raise `BusyTableError`."""
         catalog = interruptibly(result_steps(self._work.backend.refresh_catalog()))
         if catalog.get(table.name) != table:
             return
-        if may_give_up and (self._work.locker is None or not table.stops_transactions):
+        # A transaction without row locks does not wait for DDL unless it must.
+        is_lasting = table.fence.is_lasting if table.fence else self._work.locker is None
+        if not self.takes_turn and (is_lasting or not table.stops_transactions):
             raise BusyTableError
-        interruptibly(self._work.table_locks.await_writable(table))
+        interruptibly(self._work.table_locks.await_writable(table, wants_rows=self.wants_rows))
 
     def _begin_sharing(self, table: TableSchema) -> None:
         work = self._work
         # The session's other writes may now wait for the transaction, which must not queue behind them.
         work.home = work.sender.home = work.home.unordered
-        if work.locker is not None:
-            self._row_locks[table.id] = locks = ForkLocks(work.home, work.locker, table)
-            interruptibly(work.locker.hold_implicit(table.id, locks))
+        interruptibly(self.locks.share(table))
 
     def leave_snapshot(self) -> None:
         """Read the latest state until the statement ends. A new snapshot then includes its writes."""
@@ -135,10 +146,18 @@ class ForkedTables:
         self._extend(fences, self._lasting if is_lasting else self._passing)
         self._set_fences()
 
+    def retain(self, fences: Mapping[str, Fence]) -> None:
+        """Extend the fences for the transaction, from their next change on."""
+        self._extend(fences, self._lasting)
+
     def reserve(self, fork: TableSchema, fence: Fence) -> None:
-        """Extend `Fence.reserved`, until a rollback discards this fork."""
+        """Extend `Fence.reserved` until a rollback discards this fork. It takes effect with `protect`."""
         parts = self._reserved.setdefault(fork.shared_id, {})
         parts[fork.id] = united([parts.get(fork.id, NOTHING), fence])
+
+    def narrow(self) -> None:
+        """Lift the fences of the current statement."""
+        self._passing = {}
         self._set_fences()
 
     def _extend(self, fences: Mapping[str, Fence], known: dict[int, Fence]) -> None:
@@ -153,17 +172,35 @@ class ForkedTables:
             fences[key] = replace(fences[key], reserved=united(self._reserved[key].values()))
         self.draft.set_fences(fences)
 
-    def row_locks(self, table: TableSchema) -> ForkLocks | None:
-        """Return the locks of a shared table's rows, if the transaction takes any."""
-        return self._row_locks.get(table.shared_id) if table.shared_id in self.draft.fenced_ids() else None
+    # `FenceHolder`.
+
+    def has_fenced(self, table: int) -> bool:
+        """See `FenceHolder.has_fenced`."""
+        return not self.draft.is_closed and table in self.draft.fenced_ids()
+
+    def has_written(self, table: int, names: Sequence[Name]) -> Steps[bool]:
+        """See `FenceHolder.has_written`."""
+        return self.locks.has_written(table, names)
+
+    def await_statement(self) -> Steps[bool]:
+        """See `FenceHolder.await_statement`."""
+        with suppress(ReferenceError):  # The transaction has been abandoned.
+            if (running := self._work.busy) is not None and not running.done():
+                yield running
+                return True
+        return False
+
+    def spawn(self, steps: Steps[None]) -> None:
+        """See `FenceHolder.spawn`."""
+        self._session.spawn(steps, "crescando-examine")
 
     # Forks.
 
-    def fork(self, names: Iterable[str], *, may_give_up: bool) -> None:
+    def fork(self, names: Iterable[str]) -> None:
         """Create forks of tables that include their buffered writes, and that no savepoint needs."""
         names, overlays, passing = self._with_dependents(names), self._work.overlays, dict(self._passing)
         for name in names:
-            self.hold(name, LockMode.ROW_EXCLUSIVE, may_give_up=may_give_up)
+            self.hold(name, LockMode.ROW_EXCLUSIVE)
         shared = [x for x in names if self.table(x).shared_id in self.draft.fenced_ids()]
         if shared:
             self.leave_snapshot()
@@ -180,8 +217,8 @@ class ForkedTables:
                 # The remaining writes depend on lookups that have been discarded.
                 self._extend({x: stopped[x] for x in names[:index] if x in stopped}, self._lasting)
                 raise
-            if (locks := self.row_locks(self.table(name))) is not None:
-                locks.before_writing(self.table(name).id)
+            if (fork := self.table(name)).origin >= 0:
+                self.locks.before_writing(fork)
             if overlay is not None:
                 overlay.forget_locks()
         self._passing = passing
@@ -239,12 +276,7 @@ class ForkedTables:
         for key, parts in self._reserved.items():  # The ids of a table's forks ascend.
             self._reserved[key] = {fork: each for fork, each in parts.items() if fork <= forks.get(key, -1)}
         self._set_fences()
-        for key, locks in list(self._row_locks.items()):
-            if key not in draft.catalog.stored:
-                locks.holder.drop_implicit(key)
-                del self._row_locks[key]
-            with suppress(SchemaChanged):
-                self._wait(locks.review(forks.get(key)))
+        self._wait(self.locks.end_statement(forks, draft.catalog.stored.keys()))
 
     def _wait(self, steps: Steps[T]) -> T:
         home = self._work.home

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
@@ -29,48 +29,44 @@ from crescando.transactions.atomic.infallible import may_reject
 from crescando.transactions.atomic.update_guards import UpdateGuard, satisfies_checks
 from crescando.transactions.buffer.layout import coalesced, layout_of
 from crescando.transactions.commit.certification import position_of
-from crescando.transactions.commit.fences import everything, fence_for
+from crescando.transactions.commit.fences import everything
 from crescando.transactions.forks.statement import ForkedChange
-from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.locks.claims import RowClaim
+from crescando.transactions.merging.errors import UnmergeableError, declining
 from crescando.transactions.merging.requests import merge_request
 from crescando.transactions.write_paths import count_rows
 from crescando.types import FULL_RING, Position
 
 
 def write_large(
-    change: ForkedChange, parts: Sequence[Sequence[Request]], *, skips_duplicates: bool, may_give_up: bool
+    change: ForkedChange, parts: Sequence[Sequence[Request]], *, skips_duplicates: bool
 ) -> list[WriteOutcome]:
     """Execute one update or delete, or inserts; return the outcome of each part.
 
-    Raises `UnmergeableError` if the statement needs the small path.
+    Raises `UnmergeableError` if the statement must be buffered.
     """
     write = parts[0][0]
     assert write.schema is not None
     require_writable(write.schema)
     if write.shape.columns:
         inserts = [each for writes in parts for each in writes]
-        whole = _load(change, inserts, skips_duplicates=skips_duplicates, may_give_up=may_give_up)
+        whole = _load(change, inserts, skips_duplicates=skips_duplicates)
         if skips_duplicates:  # Only the total is known.
             return [whole, *(WriteOutcome(whole.position, ()) for _ in parts[1:])]
         return [WriteOutcome(whole.position, (Count(FULL_RING, count_rows([each]), 0),)) for each in parts]
     if not (write.shape.returning or layout_of(change.session, write.schema).changes_keys(write.shape)):
-        return [_in_storage(change, write, may_give_up=may_give_up)]
-    try:
-        return [merge_request(change, write, has_alternative=may_give_up)]
-    except MemoryFullError:
-        if write.shape.kind is Kind.DELETE:  # The small path needs no room for staged rows.
-            raise UnmergeableError from None
-        raise
+        return [_in_storage(change, write)]
+    # A buffered delete needs no room for staged rows.
+    with declining(MemoryFullError) if write.shape.kind is Kind.DELETE else nullcontext():
+        return [merge_request(change, write)]
 
 
-def _in_storage(change: ForkedChange, write: Request, *, may_give_up: bool) -> WriteOutcome:
+def _in_storage(change: ForkedChange, write: Request) -> WriteOutcome:
     """Execute a write that depends only on each row's own values."""
     assert write.schema is not None
-    (fork,) = change.forked([write.schema], may_give_up=may_give_up)
+    (fork,) = change.forked([write.schema])
     write, layout = change.forks.redirected(write), layout_of(change.session, fork)
     change.lock_rows(write)
-    if change.is_serializable:
-        change.forks.protect({fork.name: fence_for(write, admits_inserts=False)}, is_lasting=True)
     can_fail = may_reject(change.session, write) or not satisfies_checks(layout, write)
     guard = UpdateGuard(layout, write) if can_fail else None
     commit = guarded_write([] if guard is None else [guard.guard], [write])
@@ -81,15 +77,10 @@ def _in_storage(change: ForkedChange, write: Request, *, may_give_up: bool) -> W
             if guard is None or not isinstance(sent.exception(), ConflictError):
                 break
             change.wait(guard.raise_cause(change.dispatcher))
-    outcome = WriteOutcome(position_of(sent), sent.result().counts)
-    if (locks := change.forks.row_locks(fork)) is not None:
-        locks.note_write(write)
-    return outcome
+    return WriteOutcome(position_of(sent), sent.result().counts)
 
 
-def _load(
-    change: ForkedChange, inserts: Sequence[Request], *, skips_duplicates: bool, may_give_up: bool
-) -> WriteOutcome:
+def _load(change: ForkedChange, inserts: Sequence[Request], *, skips_duplicates: bool) -> WriteOutcome:
     table, shape = inserts[0].schema, inserts[0].shape
     assert table is not None
     write: LoadWriteName = "upsert" if shape.kind is Kind.UPSERT else "insert"
@@ -97,7 +88,7 @@ def _load(
     omits_required = any(not x.nullable and x.id not in shape.columns for x in table.columns)
     if write == "upsert" and (omits_required or table.referenced_by):
         raise UnmergeableError  # A load rejects single rows, and runs no referential actions.
-    fork = change.begin_load(table, matches_rows=(write, rule) != ("insert", "fail"), may_give_up=may_give_up)
+    fork = change.begin_load(table)
     by_id = {each.id: each for each in fork.columns}
     definitions = tuple(by_id[each] for each in shape.columns)
     names, n_rows = [each.name for each in definitions], sum(map(rows_of, inserts))
@@ -119,7 +110,7 @@ def _load(
 
 
 def duplicate_key(table: TableSchema, conflict: LoadConflictError) -> RowsRejectedError:
-    """Return the error that the small path raises in place of a load's."""
+    """Return the error that a buffered write raises in place of a load's."""
     key = conflict.keys[0] if conflict.keys else ()
     if table.is_constrained:
         return ConstraintError(
@@ -134,10 +125,10 @@ def truncate_large(change: ForkedChange, tables: Sequence[TableSchema]) -> None:
     """Empty tables, and keep other sessions from inserting rows."""
     for table in tables:
         require_writable(table)
-    forks = change.forked(tables, may_give_up=False)
+    change.forks.wants_rows = True
+    forks = change.forked(tables)
     deletes = [layout_of(change.session, each).delete(None, ()) for each in forks]
-    for each in deletes:
-        change.lock_rows(each)
+    change.block(change.locks.acquire([RowClaim.of_write(change.session, each) for each in deletes]))
     change.forks.protect({each.name: everything(each) for each in forks}, is_lasting=True)
     with ExitStack() as stack:
         for each in deletes:

@@ -11,20 +11,16 @@ from contextlib import closing
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import result_steps
-from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable
-from crescando.errors import DeadlockError, LockNotAvailableError, ReadCancelledError
-from crescando.locking.messages import Space, TableState
+from crescando.errors import LockNotAvailableError
+from crescando.locking.messages import TableState
 from crescando.locking.modes import LockMode as LockMode
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import NEW_OBJECTS
 from crescando.schema import TableSchema
-
-PATIENCE_S = 5.0
-"""How long a large write waits for a table's transactions, whose rows it may not even need."""
 
 
 class TableLocks:
@@ -58,7 +54,7 @@ class TableLocks:
             # A load ends by itself, and the caller can prepare its rows meanwhile.
             is_passable = table.fence is not None and table.fence.is_lasting and not is_load
             if table.locked_by and not locks.queues.gatekeepers(table.id) and not is_passable:
-                yield from self.await_writable(table)
+                yield from self.await_writable(table, wants_rows=False)
             locked = table
         return table
 
@@ -76,18 +72,18 @@ class TableLocks:
         finally:
             self.revert(mark)
 
-    def await_writable(self, table: TableSchema) -> Steps[None]:
+    def await_writable(self, table: TableSchema, *, wants_rows: bool = True) -> Steps[None]:
         """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend = self._session.unordered.backend
         while (
             table.locked_by and (yield from result_steps(backend.refresh_catalog())).get(table.name) == table
         ):
-            yield from self.await_change(table)
+            yield from self.await_change(table, wants_rows=wants_rows)
 
-    def await_change(self, table: TableSchema) -> Steps[None]:
+    def await_change(self, table: TableSchema, *, wants_rows: bool = True) -> Steps[None]:
         """Wait until the catalog's lock on this version of a table has ended or changed."""
-        return self._locker.await_logged(TableState.of(table), table)
+        return self._locker.await_logged(TableState.of(table), table, wants_rows=wants_rows)
 
     def own_logged(self, tables: Container[int]) -> None:
         """See `Locker.own_logged`."""
@@ -100,27 +96,6 @@ class TableLocks:
     def close(self, _: object = None) -> None:
         """Release all locks; any thread may call this."""
         self._locker.close()
-
-
-def between_transactions(
-    session: Dispatcher, table: TableSchema, send: Callable[[], None], sent: Pending
-) -> Steps[bool]:
-    """Call `send` once no transaction has locked rows of a table; return False if that takes too long."""
-    locks, lock_table = TableLocks(session, None), LockTable.of(session)
-    is_kept = False
-    try:
-        session.unordered.backend.call_later(PATIENCE_S, locks.cancel)
-        try:
-            yield from locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE, is_courteous=True)
-        except (DeadlockError, LockNotAvailableError, ReadCancelledError):
-            return False
-        with lock_table.mutex:
-            lock_table.send_unlocked([table.id], send)
-            # Only the reads of this client follow a write that is in flight.
-            is_kept = not lock_table.queues.may_write_unlocked(Space(table.id, is_relation=True))
-        return True
-    finally:
-        sent.add_done_callback(locks.close) if is_kept else locks.close()
 
 
 def await_sequence(session: Dispatcher, host: TableSchema) -> Steps[None]:

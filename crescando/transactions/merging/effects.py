@@ -21,7 +21,8 @@ class Effects:
     """What a statement can do to the rows of one table, and the columns on which that depends.
 
     `proves_new_keys` is set if it inserts only rows whose declared key it has found absent, or given once.
-    `rows` can limit the stored rows on which it depends; see `Fence.rows`.
+    `rows` can limit the stored rows on which it depends; see `Fence.rows`. The `selecting` columns decide
+    which of those it writes. It `has_phantoms` if a new row that it does not write itself could be selected.
     """
 
     assigned: set[str] = field(default_factory=set)
@@ -30,6 +31,8 @@ class Effects:
     read: set[str] = field(default_factory=set)
     proves_new_keys: bool = False
     rows: tuple[bytes, bytes] | None = None
+    selecting: set[str] = field(default_factory=set)
+    has_phantoms: bool = True
 
     def gains(self, columns: Collection[str]) -> bool:
         """Return whether some columns can receive values."""
@@ -174,4 +177,16 @@ class Footprint:
             is_limited = name == self.target and not (is_compared or name in self._sources)
             rows = self.effects[name].rows if is_limited else None
             fences[name] = Fence(tuple(x.id for x in table.columns if x.name in names), is_only_parent, rows)
+        return fences
+
+    def serializable_fences(self) -> dict[str, Fence]:
+        """Return what must stay unchanged until a serializable transaction ends, besides its own rows.
+
+        Keys need no fence, because other writers verify theirs in its forks too.
+        """
+        own, table = self.effects[self.target], self.catalog[self.target]
+        selecting = tuple(each.id for each in table.columns if each.name in own.selecting)
+        fences = {self.target: Fence(selecting, not own.has_phantoms, own.rows, is_lasting=True)}
+        for name in self._sources:
+            fences[name] = Fence(tuple(each.id for each in self.catalog[name].columns), is_lasting=True)
         return fences

@@ -1,26 +1,23 @@
-"""How a merge declines or fails. Small writes import this module alone."""
+"""How a staged change declines. Small writes import this module alone."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from crescando.errors import CrescandoError, TableChangedError
-
 
 class UnmergeableError(Exception):
-    """A statement cannot run as a merge. It has had no effect, and may still fit into a transaction."""
+    """A statement cannot be staged. It has had no effect, and may still fit another route."""
 
 
 class BusyTableError(UnmergeableError):
-    """Open transactions have locked rows of a table, which the statement may not even need."""
+    """Another transaction has forked a table that the statement would have to fence."""
 
 
 @contextmanager
-def confirmed_errors() -> Iterator[None]:
-    """Enclose a merge and its alternative. Its own fences change the catalog, but do not cause its errors."""
+def declining(*kinds: type[Exception]) -> Iterator[None]:
+    """Raise `UnmergeableError` for the errors of a ``with`` block that another route may avoid."""
     try:
         yield
-    except CrescandoError as error:
-        error._is_confirmed = not isinstance(error, TableChangedError)
-        raise
+    except kinds as error:
+        raise UnmergeableError from error

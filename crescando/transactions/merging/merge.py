@@ -3,6 +3,9 @@
 The fences keep everything that the statement reads of its tables unchanged, so the commit has the effect
 that the statement would have at its log position. They are table locks, so storage refuses the commit if one
 has been lost. Nothing is visible before the commit, and the end of the client removes all that it has staged.
+
+Only the staged rows show which locks the statement needs. If another transaction holds one, the statement
+lifts its fences, waits while it keeps its claims, and stages the rows again as they are then.
 """
 
 from __future__ import annotations
@@ -22,7 +25,14 @@ from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.pin import Pinned
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import DdlWaits, Locked, ddl_waits, interruptibly
+from crescando.client.execution.locks import (
+    DdlWaits,
+    Locked,
+    await_change,
+    ddl_waits,
+    interruptibly,
+    locked_table,
+)
 from crescando.client.execution.preparation import Preparation, can_fork
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import outside_pool
@@ -34,10 +44,7 @@ from crescando.engine.statement.row_keys import with_row_key
 from crescando.errors import (
     OUTDATED,
     ConflictError,
-    DeadlockError,
     InvariantError,
-    LockNotAvailableError,
-    ReadCancelledError,
     RefusedError,
     TableChangedError,
 )
@@ -46,9 +53,12 @@ from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.commit.certification import position_of
+from crescando.transactions.locks.claims import Claim
+from crescando.transactions.locks.implicit import LargeLocks, StatementLocks
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.merging.cascades import run_actions
 from crescando.transactions.merging.changes import TableChanges
+from crescando.transactions.merging.claims import claims_of
 from crescando.transactions.merging.effects import Effects, Footprint, Link
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 from crescando.transactions.merging.staging import StagingArea
@@ -56,50 +66,87 @@ from crescando.transactions.versions import has_same_definition
 
 T = TypeVar("T")
 
-PATIENCE_S = 1.0
-"""How long a statement that has another way waits for the transactions that write its tables."""
-
 
 class MergedStatement(NamedTuple):
-    """A statement on a `table`. It reads all of its `sources`, which must not change until its commit.
-
-    Unless it `has_alternative`, it never gives up its wait for other transactions.
-    """
+    """A statement on a `table`. It reads all of its `sources`, which must not change until its commit."""
 
     table: TableSchema
     effects: Effects
     sources: Collection[TableSchema] = ()
-    has_alternative: bool = True
 
 
 class LargeChange(SchemaChange):
-    """The deadline and the waits of a merged statement. `check` raises if it has been cancelled."""
+    """The deadline, the waits and the locks of a staged statement. `check` raises if it has been cancelled.
+
+    If another transaction has forked one of its tables, it waits if it `takes_turn`, and otherwise raises
+    `BusyTableError`. Outside a transaction, the caller must `close` it.
+    """
 
     validates_existing_rows = False
 
     def __init__(
-        self, session: Dispatcher, table: TableSchema, timeout_s: float, check: Callable[[], None]
+        self,
+        session: Dispatcher,
+        table: TableSchema,
+        timeout_s: float,
+        check: Callable[[], None],
+        *,
+        takes_turn: bool,
     ) -> None:
         super().__init__(session, timeout_s, f"the write to table {table.name!r}")
-        self.session, self.check = session, check
+        self.session, self.check, self.takes_turn = session, check, takes_turn
         self.is_serializable = not session.locking.is_default
         """Whether the other tables that the statement reads must stay unchanged until its commit."""
 
-    def before_reading(self, tables: Iterable[TableSchema], *, may_give_up: bool) -> None:
+    @cached_property
+    def locks(self) -> LargeLocks:
+        """Its row locks."""
+        return StatementLocks(self.session)
+
+    def close(self) -> None:
+        """Release its locks."""
+        if isinstance(self.locks, StatementLocks):
+            self.locks.close()
+
+    def before_reading(self, tables: Iterable[TableSchema]) -> None:
         """Let queries through `dispatcher` see the caller's own writes to some tables."""
 
     @contextmanager
-    def fencing(self, footprint: Footprint, *, may_give_up: bool) -> Iterator[Locked]:
+    def locking_tables(self, footprint: Footprint) -> Iterator[None]:
+        """Take the table locks of a merge for a ``with`` block."""
+        tables = [footprint.catalog[name] for name in footprint.fences()]
+        for each in (each for each in tables if each.fence is not None and each.fence.is_lasting):
+            if not self.takes_turn:
+                raise BusyTableError
+            self.block(self.locks.withdraw())  # That transaction may need them before it ends.
+            self.block(await_change(self.dispatcher, each, wants_rows=False))
+            raise RefusedError(OUTDATED)
+        with closing(TableLocks(self.session, self.locks.holder)) as locks:
+            for each in tables if self.locks.holder is not None else ():
+                mode = LockMode.ROW_EXCLUSIVE if each.name in footprint.effects else LockMode.LOCKED_ROWS
+                self.block(locks.acquire(each, mode))
+            yield
+
+    @contextmanager
+    def fencing(self, footprint: Footprint) -> Iterator[Locked]:
         """Fence the tables of a merge for a ``with`` block, which receives them as it must use them."""
         catalog, fences = footprint.catalog, footprint.fences()
-        with ExitStack() as stack:
-            with without_transactions(self, [catalog[name] for name in fences], may_give_up=may_give_up):
-                tables = [replace(catalog[x], pending=(), fence=y) for x, y in fences.items()]
-                fenced = stack.enter_context(self.locking(tables))
+        with self.locking([replace(catalog[x], pending=(), fence=y) for x, y in fences.items()]) as fenced:
             yield fenced
 
-    def before_commit(self, changes: TableChanges, seed: int) -> None:
-        """Let a transaction keep the changed rows locked. `seed` is that of their hashes."""
+    def on_claimed(self, footprint: Footprint) -> None:
+        """Record that no other transaction holds a row of the merge, which therefore stages no more."""
+
+    def block(self, steps: Steps[T]) -> T:
+        """Wait for locks, until the statement is cancelled or overdue."""
+        with self.waiting():
+            return interruptibly(steps, flush=self.backend.flush)
+
+    def _await_lock(self, refusal: str) -> None:
+        """See `SchemaChange._await_lock`. The next attempt decides whether to wait for a transaction."""
+        table = locked_table(self.backend.catalog(), refusal)
+        if table is None or table.fence is None or not table.fence.is_lasting:
+            super()._await_lock(refusal)
 
     def defers(self, table: TableSchema, key: ForeignKey | Unique, *, is_gained: bool = True) -> bool:
         """Return whether a transaction verifies a key later. Values are gained, or lost by its parent."""
@@ -145,6 +192,8 @@ class Merge:
         self.target = self._changes[footprint.target]
         self.supplied: Collection[int] = ()
         """The ids of the identity columns in which the statement has supplied values."""
+        self.further_claims: Collection[Claim] = ()
+        """Those on rows that the statement locks without changing them."""
         self.check = partial(change.keep_alive, area)
         area.require_on_all_processes([each.staged for each in self._changes.values()])
 
@@ -159,18 +208,29 @@ class Merge:
         table = with_row_key(self._fenced[name])
         return StoredRows(self.change, self._pinned, table, table)
 
-    def complete(self) -> None:
-        """Run the referential actions, and raise `ConstraintError` if the result violates a key."""
+    def run_actions(self) -> None:
+        """Stage the changes that referential actions cause."""
         run_actions(self._footprint.referenced, self._changes, self.stored, self._seed)
+
+    def claims(self) -> Iterator[Claim]:
+        """Yield the locks that a buffered write of the same rows would take."""
+        yield from self.further_claims
+        yield from claims_of(self._footprint, self._changes, self._fenced, self._seed, self.change.defers)
+
+    def verify(self) -> None:
+        """Raise `ConstraintError` if the result violates a key."""
         for each in self._changes.values():
             each.staged.publish()
         for name, unique in self._footprint.uniques:
-            if not self.change.defers(self._fenced[name], unique):
+            if self._changes[name].keys[unique.key].gained and not self.change.defers(
+                self._fenced[name], unique
+            ):
                 self._verify_unique(self._changes[name], unique)
         for link in self._footprint.referenced:
             self._verify_referenced(link)
         for link in self._footprint.referencing:
-            if not self.change.defers(self._fenced[link.table], link.key):
+            gained = self._changes[link.table].keys[link.key.columns].gained
+            if gained and not self.change.defers(self._fenced[link.table], link.key):
                 self._verify_referencing(link)
 
     def _counts(self, name: str, key: Key, wanted: Hashes) -> Any:
@@ -230,8 +290,6 @@ class Merge:
         self._pins.close()  # It would keep the replaced arrays.
         staged = [each for each in self._changes.values() if each.staged.n_rows] or [target]
         writes = [each.request() for each in staged]
-        for each in staged:
-            change.before_commit(each, self._seed)
         supplied = {key: value for key, value in target.identity_keys.items() if key in self.supplied}
         claims = Claims(change.backend, keys_by_id(target.table, supplied), change.session.current_values)
         with ExitStack() as stack:
@@ -268,7 +326,7 @@ def _all(promises: Collection[Any]) -> Steps[None]:
 def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[Merge], T]) -> tuple[int, T]:
     """Run a statement whose changes `stage` supplies; return the commit's position and the result of `stage`.
 
-    `stage` is called again if an attempt loses its locks. Raises `UnmergeableError`, or `TableChangedError`
+    `stage` is called again after a wait or a lost fence. Raises `UnmergeableError`, or `TableChangedError`
     if a table has been altered since the statement was planned.
     """
     results: list[tuple[int, T]] = []
@@ -276,13 +334,22 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
     def attempt(catalog: Catalog) -> None:
         footprint = _footprint(catalog, statement)
         change.require_support([catalog[name] for name in footprint.effects])
-        with ExitStack() as stack:
-            area = stack.enter_context(closing(StagingArea(change)))
-            fenced = stack.enter_context(change.fencing(footprint, may_give_up=statement.has_alternative))
-            merge = Merge(change, footprint, fenced, area, stack.enter_context(ExitStack()))
-            result = stage(merge)
-            merge.complete()
-            results.append((merge.commit(), result))
+        with change.locking_tables(footprint):
+            with (
+                closing(StagingArea(change)) as area,
+                change.fencing(footprint) as fenced,
+                ExitStack() as pins,
+            ):
+                merge = Merge(change, footprint, fenced, area, pins)
+                result = stage(merge)
+                merge.run_actions()
+                if change.block(change.locks.claim(merge.claims())):
+                    change.on_claimed(footprint)
+                    merge.verify()
+                    results.append((merge.commit(), result))
+                    return
+            change.block(change.locks.await_others())
+        raise RefusedError(OUTDATED)
 
     with change.waiting():
         try:
@@ -299,33 +366,3 @@ def _footprint(catalog: Mapping[str, TableSchema], statement: MergedStatement) -
             raise TableChangedError
     sources = {each.name for each in statement.sources if not each.followed}
     return Footprint(catalog, statement.table.name, deepcopy(statement.effects), sources)
-
-
-@contextmanager
-def without_transactions(
-    change: LargeChange, tables: Iterable[TableSchema], *, may_give_up: bool
-) -> Iterator[None]:
-    """Wait for the transactions that have locked rows of some tables, and keep later ones waiting."""
-    if not change.session.locking.is_default:
-        yield
-        return
-    with closing(TableLocks(change.session, None)) as locks:
-        is_waiting = True
-
-        def give_up() -> None:
-            if is_waiting:
-                locks.cancel()
-
-        if may_give_up:
-            change.backend.call_later(PATIENCE_S, give_up)
-        try:
-            for table in tables:
-                steps = locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE)
-                interruptibly(steps, lambda: change.check() if change.left_s else None, change.backend.flush)
-        except (DeadlockError, LockNotAvailableError, ReadCancelledError):
-            change.check()
-            if may_give_up:
-                raise BusyTableError from None
-            raise
-        is_waiting = False
-        yield

@@ -34,13 +34,14 @@ from crescando.transactions.merging.merge import LargeChange, Merge, MergedState
 from crescando.types import FULL_RING, Position
 
 
-def merge_request(change: LargeChange, write: Request, *, has_alternative: bool) -> WriteOutcome:
+def merge_request(change: LargeChange, write: Request) -> WriteOutcome:
     """Run a bound update or delete as a merge."""
     table, shape = write.schema, write.shape
     assert table is not None
     read = _names(table, frozenset[int]().union(*map(columns_of, terms_of(shape))))
     assigned = _names(table, [each.column for each in shape.assignments])
     effects = Effects(assigned, deletes=shape.kind is Kind.DELETE, read=read, rows=fenced_rows(write))
+    effects.selecting = _names(table, () if shape.where is None else columns_of(shape.where))
 
     def stage(merge: Merge) -> Count:
         n_rows, returned = 0, list[list[Column]]()
@@ -58,7 +59,7 @@ def merge_request(change: LargeChange, write: Request, *, has_alternative: bool)
             returned.append(_returned(write, old, new))
         return Count(FULL_RING, n_rows, 0, None, tuple(map(concatenate, zip(*returned, strict=True))))
 
-    position, count = run_merge(change, MergedStatement(table, effects, (), has_alternative), stage)
+    position, count = run_merge(change, MergedStatement(table, effects), stage)
     return WriteOutcome(Position(position), (count,))
 
 

@@ -7,7 +7,7 @@ import pytest
 import crescando
 from crescando.query.writes import equal_rows
 from crescando.spec import ClusterSpec
-from crescando.transactions.buffer import overlay
+from crescando.transactions import write_paths
 from tests.scale import quick_cover
 
 
@@ -49,7 +49,7 @@ def test_each_row_draws_for_itself(store, dialect, options):
 @quick_cover
 @pytest.mark.parametrize("engine", ["scan", "kv"])
 @pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-@pytest.mark.parametrize("limit", [(equal_rows, "COPIED_MAX"), (overlay, "CHANGED_MAX")])
+@pytest.mark.parametrize("limit", [(write_paths, "BUSY_ROWS"), (write_paths, "CHANGED_MAX")])
 def test_a_write_that_is_too_large_to_number_is_merged_or_warns(dialect, limit, engine, monkeypatch, caplog):
     monkeypatch.setattr(*limit, 500)
     with crescando.open(spec=ClusterSpec(engine=engine), dialect=dialect) as store:

@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando.errors import ConstraintError, RowsRejectedError, TransactionTooLargeError
-from crescando.transactions.buffer import overlay
+from crescando.transactions import write_paths
 from crescando.transactions.buffer.reads import ReadSet
 from tests.scale import quick_cases, scaled
 
@@ -209,7 +209,7 @@ def test_truncate_in_a_transaction_ignores_the_keys_between_its_tables(store, mo
         store.sql(f"ALTER TABLE roots ADD FOREIGN KEY ({column}) REFERENCES {table} ON DELETE {action}")
     with store.begin() as transaction:
         with monkeypatch.context() as patch:
-            patch.setattr(overlay, "CHANGED_MAX", 1)
+            patch.setattr(write_paths, "CHANGED_MAX", 1)
             with pytest.raises(TransactionTooLargeError):
                 transaction.sql("TRUNCATE roots, nodes")
         transaction.sql("SAVEPOINT full_tables")

@@ -198,8 +198,13 @@ class CopyIn:
             error.context = error.context or f"COPY {self._copy.table}, line {self._splitter.line}"
             raise
         is_small = self.n_rows <= INSERT_ROWS_MAX and self._n_bytes <= INSERT_BYTES_MAX
-        if self.n_rows and not (is_small or self._is_over):
+        if self.n_rows and not (is_small or self._is_over or self._avoids_fork()):
             self._stage()
+
+    def _avoids_fork(self) -> bool:
+        """Return whether to buffer the rows, because a load would wait for another transaction's fork."""
+        is_undecided = self._transaction is None and self._load is None
+        return is_undecided and self._locks.is_avoidable(self._table, self.n_rows, self._n_bytes)
 
     def _evaluate_default(self, column: ColumnDef, n_rows: int) -> list[bytes | None]:
         answer = default_values((self._transaction or self._session)._dispatcher, column, n_rows)

@@ -1,0 +1,246 @@
+"""Describe the row locks of a large write, which are too many to list.
+
+A *claim* is a test on lock names. For example, ``DELETE FROM t WHERE kind = 1`` claims the rows that match
+its predicate, and a staged update claims the 64-bit hashes of its primary keys. The few locks of other
+transactions are tested against the claims; see `implicit`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+from operator import itemgetter
+
+import numpy as np
+from msgspec import structs
+
+from crescando.catalog.constraints import Key, Unique
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.local_rows import physical_rows
+from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.key_changes import HashBag, Hashes, positions_in
+from crescando.client.integrity.keys import with_nulls
+from crescando.engine.expressions.row_hash import WORD, hash_each
+from crescando.engine.scalar.terms import compile_term
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+from crescando.sql.tree import LockStrength
+from crescando.transactions.buffer.layout import Name, Predicate, TableLayout, Values, layout_of, projector
+from crescando.transactions.buffer.lookups import Found
+from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit.passage import on_fork
+from crescando.transactions.sender import Sender
+
+RowTest = Callable[[Values], bool]
+
+
+class NamedRows:
+    """Lock names on one key of a table, whose rows it reads on demand.
+
+    The *current* rows are those of the claimant's `fork`, if it has one.
+    """
+
+    def __init__(self, session: Dispatcher, layout: TableLayout, fork: int | None, names: list[Name]) -> None:
+        self._session, self._layout, self._fork = session, layout, fork
+        self.names, self.ids = names, names[0][1]
+        self._key = _key_of(layout, self.ids)
+        self.are_rows = not isinstance(self._key, Unique) and set(self._key) == set(layout.identity)
+        """Whether the names are those of rows, and not of other unique values."""
+        self._current: dict[TableLayout, Found] = {}
+
+    @classmethod
+    def by_key(
+        cls, session: Dispatcher, layout: TableLayout, fork: int | None, names: Iterable[Name]
+    ) -> Iterator[NamedRows]:
+        """Group the names of a table."""
+        for ids, group in groupby(sorted(set(names), key=itemgetter(1)), itemgetter(1)):
+            if ids:
+                yield cls(session, layout, fork, list(group))
+
+    def stored_and_current(self) -> Steps[tuple[Found, Found]]:
+        """Return the rows of the table and the current ones, at one log position."""
+        stored, self._current[self._layout] = yield from self._read(self._layout, [None, self._fork])
+        return stored, self._current[self._layout]
+
+    def current(self, layout: TableLayout | None = None) -> Steps[Found]:
+        """Return the current rows by the values in their names. They have the columns of a `layout`."""
+        layout = layout or self._layout
+        if layout not in self._current:
+            (self._current[layout],) = yield from self._read(layout, [self._fork])
+        return self._current[layout]
+
+    def _read(self, returned: TableLayout, forks: Sequence[int | None]) -> Steps[list[Found]]:
+        layout, sender, values = self._layout, Sender(self._session), [name[2] for name in self.names]
+        predicate: Predicate
+        if self.are_rows and not layout.key_indices:
+            predicate = layout.among_rows(values, sender.seed())
+        else:
+            predicate = layout.among(layout.parts_of(self._key), [*zip(*values, strict=True)], sender.seed())
+        read = returned.read(*predicate)
+        # Each fence is a new version, so the read is valid for all that have its columns.
+        read = structs.replace(read, shape=structs.replace(read.shape, table=layout.shared_id, names=0))
+        requests = [read if each is None else on_fork(read, each) for each in forks]
+        project, results = projector(returned, returned.parts_of(self._key)), []
+        for outcome in (yield from ReadSet.run_unrecorded(sender, requests)):
+            results.append(found := Found())
+            for row in physical_rows(outcome):
+                found.setdefault(project(row), []).append(row)
+        return results
+
+
+def _key_of(layout: TableLayout, ids: Sequence[int]) -> Key:
+    """The inverse of `TableLayout.lock_namer`."""
+    schema = layout.schema
+    if ids[0] >= 0:
+        return tuple(schema.column_names[layout.indices[each]] for each in ids)
+    computed = schema.enforced_beyond_key[-1 - ids[0]]
+    assert isinstance(computed, Unique)
+    return computed
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class ValueClaim:
+    """The locks on the values of a key that have some ascending `hashes`.
+
+    Attributes
+    ----------
+    ids : tuple of int
+        The second part of the key's lock names.
+    order : tuple of int
+        For each hashed column, its index in a name. It is empty for a computed key.
+    spares_existing : bool
+        Whether it omits the values that a row has already, as an insert that leaves such a row unchanged.
+    """
+
+    table: TableSchema
+    strength: LockStrength
+    ids: tuple[int, ...]
+    order: tuple[int, ...]
+    hashes: Hashes
+    seed: int
+    spares_existing: bool = False
+
+    @classmethod
+    def of(
+        cls,
+        table: TableSchema,
+        key: Key,
+        strength: LockStrength,
+        hashes: HashBag,
+        seed: int,
+        *,
+        spares_existing: bool = False,
+    ) -> ValueClaim:
+        """Return the claim on values whose hashes `key_changes.hashes_of` has computed."""
+        if isinstance(key, Unique):
+            ids, order = [-1 - table.enforced_beyond_key.index(key)], []
+        else:
+            ids = sorted(hashed := [table.column(name).id for name in key])
+            order = list(map(ids.index, hashed))
+        return cls(table, strength, tuple(ids), tuple(order), hashes.ascending(), seed, spares_existing)
+
+    def among(self, named: NamedRows) -> list[Name]:
+        """Return the names that have its hashes."""
+        if named.ids != self.ids or not len(self.hashes):
+            return []
+        values = [name[2] for name in named.names]
+        hashed = [tuple([each[at] for at in self.order]) if self.order else each for each in values]
+        is_claimed = _are_among(self.hashes, self.seed, hashed)
+        return [name for name, is_in in zip(named.names, is_claimed, strict=True) if is_in]
+
+    def select(self, named: NamedRows) -> Steps[list[Name]]:
+        """Return the names that it locks."""
+        names = self.among(named)
+        if names and self.spares_existing:
+            existing = yield from named.current()
+            return [name for name in names if name[2] not in existing]
+        return names
+
+    def after_statement(self, *, is_serializable: bool) -> ValueClaim | None:
+        """Return what a transaction keeps of it. New values need no claim, since they differ in the fork."""
+        if not self.spares_existing:
+            return self
+        return replace(self, spares_existing=False) if is_serializable else None
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RowClaim:
+    """The locks on the rows that pass a test, which receives the columns of a `layout`.
+
+    Attributes
+    ----------
+    is_unchanged : callable or None
+        For a write by predicate, selects the matching rows that it leaves equal.
+    is_narrowed : bool
+        Whether it covers only those, because the others now differ in the fork.
+    """
+
+    table: TableSchema
+    strength: LockStrength
+    layout: TableLayout
+    matches: RowTest
+    is_unchanged: RowTest | None = None
+    is_narrowed: bool = False
+
+    @classmethod
+    def of_write(cls, session: Dispatcher, write: Request) -> RowClaim:
+        """Return the claim of an update or delete that changes no key."""
+        assert write.schema is not None
+        layout, shape, values = layout_of(session, write.schema), write.shape, write.parameters
+        test = None if shape.where is None else compile_term(shape.where, layout.indices, values)
+        assigned = [
+            (layout.indices[each.column], compile_term(each.term, layout.indices, values))
+            for each in shape.assignments
+        ]
+
+        def matches(row: Values) -> bool:
+            return test is None or test(row) is True
+
+        def is_unchanged(row: Values) -> bool:
+            return bool(assigned) and all(row[at] == term(row) for at, term in assigned)
+
+        strength = LockStrength.NO_KEY_UPDATE if assigned else LockStrength.UPDATE
+        return cls(write.schema, strength, layout, matches, is_unchanged)
+
+    @classmethod
+    def of_hashes(
+        cls, table: TableSchema, columns: Sequence[str], strength: LockStrength, hashes: HashBag, seed: int
+    ) -> RowClaim:
+        """Return the claim on the rows whose `columns`, which may be the row key, have some hashes."""
+        layout = TableLayout(table if set(columns) <= set(table.column_names) else with_row_key(table))
+        project, ascending = projector(layout, layout.indices_of(columns)), hashes.ascending()
+        return cls(table, strength, layout, lambda row: _are_among(ascending, seed, [project(row)])[0])
+
+    def select(self, named: NamedRows) -> Steps[list[Name]]:
+        """Return the names that it locks."""
+        if not named.are_rows:
+            return []
+        found = yield from named.current(self.layout)
+        return [name for name in named.names if any(map(self._covers, found.get(name[2], ())))]
+
+    def _covers(self, row: Values) -> bool:
+        if not self.matches(row):
+            return False
+        return not self.is_narrowed or self.is_unchanged is None or self.is_unchanged(row)
+
+    def after_statement(self, *, is_serializable: bool) -> RowClaim:
+        """Return what a transaction keeps of it."""
+        return replace(self, is_narrowed=True)
+
+
+Claim = ValueClaim | RowClaim
+
+
+def claim_on_rows(table: TableSchema, strength: LockStrength, hashes: HashBag, seed: int) -> Claim:
+    """Return the claim on the rows whose `identifying_key` has some hashes."""
+    if table.declared_key:
+        return ValueClaim.of(table, table.declared_key, strength, hashes, seed)
+    return RowClaim.of_hashes(table, identifying_key(with_row_key(table)), strength, hashes, seed)
+
+
+def _are_among(ascending: Hashes, seed: int, rows: Sequence[Values]) -> list[bool]:
+    hashes = [each & WORD for each in hash_each(seed, list(map(with_nulls, rows)))]
+    found: list[bool] = (positions_in(ascending, np.array(hashes, np.uint64)) >= 0).tolist()
+    return found
