@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from crescando._clock import time
@@ -83,6 +84,8 @@ class TransactionDispatcher(Dispatcher):
 
     _locker: Locker | None = None
     _savepoints: Savepoints | None = None
+    _sole_reader: int | None = None
+    """The thread that has called `mark_reads`, until another begins a statement."""
     draft: Draft | None = None
     """Set at its first DDL that rolls back."""
 
@@ -439,6 +442,23 @@ class TransactionDispatcher(Dispatcher):
                 reads[:] = [each for each in reads if each.is_cached or id(each.request) not in withdrawn]
             self._work.read_point.forget_others()
 
+    def mark_reads(self) -> Callable[[], None]:
+        """Return a function that withdraws the reads of the queries in between, like `withdraw_reads`."""
+        lengths: dict[Overlay, int] = {}
+
+        def mark() -> None:
+            lengths.update((each, len(each.reads.completed)) for each in self._work.overlays.values())
+
+        def withdraw() -> None:
+            for overlay in self._work.overlays.values():
+                reads, start = overlay.reads.completed, lengths.get(overlay, 0)
+                reads[start:] = [each for each in reads[start:] if each.is_cached]
+            self._work.read_point.forget_others()
+
+        thread = self._sole_reader = get_ident()
+        self._queuing("", mark)()
+        return lambda: self._queuing("", withdraw)() if self._sole_reader == thread else None
+
     def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> StatementFlight:
         with self.lock:
             steps = self._runner.statement(steps, self._begin_statement(is_write)[1])
@@ -515,6 +535,8 @@ class TransactionDispatcher(Dispatcher):
     def _begin_statement(self, is_write: bool) -> tuple[bool, Repeats]:
         """Return whether a statement's reads are recorded, and the earlier reads that are sent with it."""
         self._has_begun = True
+        if self._sole_reader is not None and self._sole_reader != get_ident():
+            self._sole_reader = None
         if is_write or self._work.n_writing:
             return True, []
         if self.mode.is_read_committed:

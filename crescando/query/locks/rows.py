@@ -258,12 +258,15 @@ def rows_to_write(
     """Run a query whose first outputs are `columns` of the rows to write, beginning with any primary key.
 
     Under READ COMMITTED with locks, these rows are locked and read again. Otherwise the commit validates it.
-    A result with more than `rows_max` rows is not locked, since the caller does not use it.
+    A result with more than `rows_max` rows is neither locked nor validated, since the caller does not use it.
     """
     transaction, identity = run.dispatcher, schema.declared_key or columns
     assert isinstance(transaction, TransactionDispatcher)
     if not (transaction.mode.locks and transaction.mode.is_read_committed):
-        return query()
+        withdraw_reads = transaction.mark_reads()
+        if len(answer := query()) > rows_max:
+            withdraw_reads()
+        return answer
     _result(run, transaction.lock_tables([schema], LockMode.ROW_EXCLUSIVE))
     held, n_passes = set[Values](), 0
     for _ in range(MOVES_MAX):

@@ -114,6 +114,8 @@ class MergeRequests:
 
         def stored_rows() -> Answer:
             answers[:] = [answer := self.query.run(run, params)]
+            if len(answer) > n_rows_max:  # Its inserts count too.
+                return answer
             positions, width = self._input.positions(answer, Kind.DELETE, Kind.UPDATE), len(self._old_columns)
             columns = [take(each, positions) for each in answer._columns[:width]]
             return Answer.of(answer.position, tuple(answer.names[:width]), columns)

@@ -152,13 +152,15 @@ def resend(
     backend, n_resends = sender.home.backend, 0
     unexplained: Sequence[TableSchema] = ()
     tables: Sequence[TableSchema] = ()
+    asks_holders = False
     while True:
         sender.check_running()
         yield backend.refresh_catalog()
         if locker is not None and locker.error is not None:
             raise locker.error
         earlier, tables = tables, current_tables(sender, request.steps)
-        unreserved = yield from _unreserved(sender, [x for x in tables if x.id not in held], overlays)
+        reserved = [x for x in tables if x.id not in held and x.fence and x.fence.reserved]
+        unreserved = (yield from _unreserved(sender, reserved, overlays)) if asks_holders else []
         passing, passage = passing_fences(sender, for_versions(request, tables), held, unreserved)
         written = {each.shape.table for each in request.steps if each.shape.kind is not Kind.READ}
         is_blocked: bool | None = passing is None or any(
@@ -179,7 +181,9 @@ def resend(
         locked = [each for each in tables if each.locked_by and each.id not in held]
         has_met_fence = tables != earlier and any(each.fence for each in (*tables, *earlier))
         n_resends = 0 if has_met_fence or (is_blocked and locked) else n_resends + 1
-        if is_blocked and locked:
+        if is_blocked and reserved and not asks_holders:
+            asks_holders = True
+        elif is_blocked and locked:
             obstacle = yield from _obstacle(sender, for_versions(request, tables), locked, unreserved)
             if locker is not None:
                 yield from locker.await_logged(TableState.of(obstacle), obstacle)
@@ -195,7 +199,7 @@ def _unreserved(
 ) -> Steps[list[int]]:
     """Return the tables whose holders confirm that they have written none of the commit's rows."""
     found = []
-    for table in (each for each in tables if each.fence is not None and each.fence.reserved is not None):
+    for table in tables:
         names = [name for x in overlays if x.layout.schema.id == table.id for name in x.written_names()]
         if (yield from are_unwritten(sender.home.backend.locks.questions, table, names)):
             found.append(table.id)

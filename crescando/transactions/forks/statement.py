@@ -63,7 +63,7 @@ class ForkedChange(LargeChange):
     ) -> None:
         self._work, self.forks = work, work.use_forks()
         self.forks.takes_turn, self.forks.wants_rows, self.locks = takes_turn, False, self.forks.locks
-        self._target = table.name
+        self._target, self._has_rows = table.name, False
         self._loaded: TableSchema | None = None
         """The table of a load, without its deferred constraints."""
         self._deferred: list[tuple[str, ForeignKey | Unique, bool]] = []
@@ -146,7 +146,7 @@ class ForkedChange(LargeChange):
     @contextmanager
     def fencing(self, footprint: Footprint) -> Iterator[Locked]:
         """See `LargeChange.fencing`."""
-        forks, fences = self.forks, footprint.fences()
+        forks, fences, self._has_rows = self.forks, footprint.fences(), False
         for name, effects in footprint.effects.items():
             table, fence = forks.table(name), fences[name]
             assigned = sorted(table.column(each).id for each in effects.assigned)
@@ -156,11 +156,12 @@ class ForkedChange(LargeChange):
                 self._reserve(table, () if removes else assigned, effects.rows)
         forks.protect(fences, is_lasting=False)
         yield {name: forks.table(name) for name in fences}
-        if not forks.is_writing:  # It is about to wait for transactions that must be able to commit.
+        if not self._has_rows:  # It is about to wait for transactions that must be able to commit.
             forks.narrow()
 
     def on_claimed(self, footprint: Footprint) -> None:
         """See `LargeChange.on_claimed`."""
+        self._has_rows = True
         if self.is_serializable:
             self.forks.retain(footprint.serializable_fences())
 
@@ -168,7 +169,7 @@ class ForkedChange(LargeChange):
         """Return the fork for a load through `dispatcher`."""
         for name in sorted({each.table for each in table.enforced if isinstance(each, ForeignKey)}):
             # Even a deferred key needs its parent at the commit, when the two could no longer take turns.
-            while (parent := self.forks.table(name)).fence is not None and parent.fence.is_lasting:
+            while (parent := self._catalog().get(name)) and parent.fence and parent.fence.is_lasting:
                 self.forks.await_holder(parent)
         (fork,) = self.forked([table])
         self.forks.takes_turn = True  # It now consumes its rows.

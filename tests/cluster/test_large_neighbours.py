@@ -1,0 +1,254 @@
+"""A large write waits for and holds only its own rows, with real thresholds."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+
+import pytest
+
+import crescando
+from crescando.client.locks.table import LockTable
+from crescando.errors import ConflictError, ConstraintError, LockNotAvailableError
+from crescando.transactions import write_paths
+from crescando.transactions.merging.merge import Merge
+from tests.cluster.test_large_writes import eventually
+from tests.cluster.test_merges import is_tidy, one
+from tests.scale import quick_cases
+
+pytestmark = pytest.mark.real_thresholds
+
+N_ODD = write_paths.LARGE_ROWS + 2_000
+
+# Each adds 10 to the odd rows, which no range separates from the others.
+STATEMENTS = {
+    "update": "UPDATE t SET n = n + 10 WHERE id % 2 = 1",
+    "returning": "UPDATE t SET n = n + 10 WHERE id % 2 = 1 RETURNING id",
+    "join": "UPDATE t SET n = n + odd.step FROM odd WHERE odd.id = t.id",
+    "upsert": "INSERT INTO t SELECT id, step FROM odd ON CONFLICT (id) DO UPDATE SET n = t.n + excluded.n",
+    "merge": "MERGE INTO t USING odd ON odd.id = t.id WHEN MATCHED THEN UPDATE SET n = n + step",
+}
+each_statement = pytest.mark.parametrize("statement", STATEMENTS.values(), ids=STATEMENTS)
+
+
+def fill(store, key="PRIMARY KEY"):
+    store.sql(f"CREATE TABLE t (id BIGINT {key}, n BIGINT)")
+    store.sql(f"INSERT INTO t SELECT i, 0 FROM generate_series(1, {2 * N_ODD}) AS s (i)")
+    store.sql("CREATE TABLE odd AS SELECT id, 10 AS step FROM t WHERE id % 2 = 1")
+
+
+@pytest.fixture
+def store():
+    with crescando.open(atomic_statements=True) as opened:
+        yield opened
+        eventually(lambda: is_tidy(opened))
+
+
+@pytest.fixture(params=["one client", "two clients"])
+def pair(request, store):
+    """Two sessions with row locks. A needless wait fails instead of ending an idle holder."""
+    sessions = store.subsession(), store.subsession() if request.param == "one client" else store.session("b")
+    for each in sessions:
+        each.locking.is_default, each.locking.idle_s, each.locking.timeout_s = True, 0, 20
+    return sessions
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(4) as opened:
+        yield opened
+
+
+def waiting(pool, session, function, *arguments):
+    """Start a call, and return its future once it waits for a lock."""
+    running = pool.submit(function, *arguments)
+    eventually(lambda: running.done() or LockTable.of(session._dispatcher).all_waits())
+    assert not running.done(), running.result()
+    return running
+
+
+def total(store):
+    return one(store, "SELECT sum(n) FROM t")[0]
+
+
+def is_locked(session, key, clause="UPDATE"):
+    try:
+        with session.begin(locks=True) as tx:
+            tx.sql(f"SELECT n FROM t WHERE id = {key} FOR {clause} NOWAIT")
+    except LockNotAvailableError:
+        return True
+    return False
+
+
+@quick_cases(every=3)
+@each_statement
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_it_waits_only_for_its_rows_and_continues_with_their_new_values(
+    store, pair, pool, statement, in_transaction
+):
+    fill(store)
+    large, other = pair
+
+    def write():
+        with large.begin(locks=True) if in_transaction else nullcontext(large) as writer:
+            return writer.sql(statement).affected
+
+    with other.begin(locks=True) as unrelated:
+        unrelated.sql("UPDATE t SET n = 1 WHERE id = 2")
+        with other.subsession().begin(locks=True) as holder:
+            holder.sql("UPDATE t SET n = 100 WHERE id = 7")
+            running = waiting(pool, large, write)
+            holder.sql("UPDATE t SET n = 1 WHERE id = 4")
+        assert running.result(60) == N_ODD
+    assert total(store) == 10 * N_ODD + 102
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
+@pytest.mark.parametrize("step", [0, 10])
+def test_it_holds_only_its_rows_even_if_they_stay_equal(store, pair, key, step):
+    fill(store, key)
+    store.sql(f"UPDATE odd SET step = {step}")
+    with pair[0].begin(locks=True) as tx:
+        tx.sql(STATEMENTS["join"])
+        assert [is_locked(pair[1], each) for each in (1, 2, 3, 4)] == [True, False, True, False]
+        assert not (key and is_locked(pair[1], 5, "KEY SHARE"))
+
+
+@quick_cases(every=3)
+@each_statement
+def test_two_large_transactions_on_different_rows_run_side_by_side(store, pair, statement):
+    fill(store)
+    with pair[0].begin(locks=True) as first, pair[1].begin(locks=True) as second:
+        first.sql("UPDATE t SET n = 1 WHERE id % 2 = 0")
+        assert second.sql(statement).affected == N_ODD
+    assert total(store) == 11 * N_ODD
+
+
+@quick_cases(every=2)
+def test_the_parents_of_inserted_rows_stay_locked(store, pair, pool):
+    fill(store)
+    store.sql("CREATE TABLE child (id BIGINT PRIMARY KEY, of BIGINT REFERENCES t)")
+    with pair[0].begin(locks=True) as tx:
+        tx.sql("INSERT INTO child SELECT id, id FROM odd")
+        pair[1].sql("UPDATE t SET n = 1 WHERE id = 1")
+        pair[1].sql("DELETE FROM t WHERE id = 2")
+        deleting = waiting(pool, pair[1], pair[1].sql, "DELETE FROM t WHERE id = 3")
+    assert isinstance(deleting.exception(60), ConstraintError)
+
+
+@quick_cases(every=2)
+def test_do_nothing_waits_for_a_written_key_but_not_for_a_locked_row(store, pair, pool):
+    fill(store)
+    skipping = "INSERT INTO t SELECT id - 20, 5 FROM odd ON CONFLICT DO NOTHING RETURNING id"
+    with pair[1].begin(locks=True) as locking:
+        locking.sql("SELECT n FROM t WHERE id = 1 FOR UPDATE")
+        with pair[1].subsession().begin(locks=True) as inserting:
+            inserting.sql("INSERT INTO t VALUES (-1, 100)")
+            running = waiting(pool, pair[0], pair[0].sql, skipping)
+        assert running.result(60).affected == 9
+    assert total(store) == 145
+
+
+@quick_cases(every=2)
+def test_a_prepared_write_passes_a_fork_with_other_rows(store, pair):
+    n_rows = 2 * write_paths.BUSY_ROWS
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
+    store.sql(f"INSERT INTO t SELECT i, 0 FROM generate_series(1, {n_rows}) AS s (i)")
+    eventually(lambda: pair[1]._dispatcher.backend.long_tables)
+    with pair[0].begin(locks=True) as tx:
+        tx.sql(f"UPDATE t SET n = 1 WHERE id <= {N_ODD}")
+        assert pair[1].sql(f"UPDATE t SET n = 2 WHERE id > {N_ODD}").affected == n_rows - N_ODD
+        assert total(tx) == 2 * n_rows - N_ODD
+    assert total(store) == 2 * n_rows - N_ODD
+
+
+def test_an_idle_import_survives_a_large_insert_of_other_keys(store):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
+    store.locking.idle_s = 0.05
+    insert = "INSERT INTO t SELECT i, 1 FROM generate_series(?, ?) AS s (i)"
+    with store.begin() as tx:
+        tx.sql(insert, [1, 20_000])
+        assert store.session("other").sql(insert, [100_001, 170_000]).affected == 70_000
+    assert total(store) == 90_000
+
+
+def test_ddl_follows_an_upsert_that_changes_no_deferred_reference():
+    with crescando.open(dialect="postgres") as store:
+        store.sql("CREATE TABLE p (id int PRIMARY KEY)")
+        store.sql("INSERT INTO p VALUES (1)")
+        store.sql("CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p INITIALLY DEFERRED, n int)")
+        insert = f"INSERT INTO c SELECT i, 1, i FROM generate_series(1, {N_ODD}) AS i"
+        store.sql(insert)
+        with store.begin(locks=True) as tx:
+            tx.sql(f"{insert} ON CONFLICT (id) DO UPDATE SET n = -excluded.n")
+            tx.sql("CREATE INDEX ON c (n)")
+        assert one(store, "SELECT max(n) FROM c") == (-1,)
+
+
+# Without row locks.
+
+UNCHANGING = [
+    "INSERT OR REPLACE INTO t SELECT id, 0 FROM odd",
+    "INSERT INTO t SELECT id, 0 FROM odd ON CONFLICT DO NOTHING",
+    "INSERT INTO t SELECT id, 0 FROM odd ON CONFLICT (id) DO UPDATE SET n = t.n + excluded.n",
+    "UPDATE t SET n = n * odd.step FROM odd WHERE odd.id = t.id",
+]
+
+
+@quick_cases(every=3)
+@pytest.mark.parametrize("statement", UNCHANGING)
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_a_serializable_write_reserves_only_its_rows(store, statement, is_same_client):
+    fill(store)
+    other = store.subsession() if is_same_client else store.session("other")
+    with store.begin() as tx:
+        tx.sql(statement)
+        other.sql("UPDATE t SET n = 1 WHERE id = 2")
+        with other.begin() as passing:
+            passing.sql("UPDATE t SET n = 1 WHERE id = 4")
+        with pytest.raises(ConflictError, match="locked by a large write"), other.begin() as stopped:
+            stopped.sql("UPDATE t SET n = 1 WHERE id = 3")
+    assert total(store) == 2
+
+
+def test_a_serializable_join_keeps_its_selection(store):
+    fill(store)
+    other = store.session("other")
+    with store.begin() as tx:
+        tx.sql(f"{STATEMENTS['join']} AND t.n = 0")
+        for statement in ("INSERT INTO t VALUES (-1, 0)", "DELETE FROM odd WHERE id = 1"):
+            with pytest.raises(ConflictError, match="locked by a large write"), other.begin() as stopped:
+                stopped.sql(statement)
+    assert total(store) == 10 * N_ODD
+
+
+def test_a_commit_waits_for_the_statement_of_another_transaction(store, pool, monkeypatch):
+    fill(store)
+    other, commits, commit = store.session("other").begin(), [], Merge.commit
+    other.sql("UPDATE t SET n = 1 WHERE id = 2")
+
+    def commit_later(merge):
+        commits.append(pool.submit(other.commit))
+        eventually(lambda: commits[0].done() or LockTable.of(other._dispatcher).questions._open)
+        return commit(merge)
+
+    monkeypatch.setattr(Merge, "commit", commit_later)
+    with store.begin() as tx:
+        tx.sql(STATEMENTS["join"])
+        commits[0].result(60)
+    assert total(store) == 10 * N_ODD + 1
+
+
+def test_workers_that_update_their_own_rows_do_not_conflict(store, pool):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
+    store.sql(f"INSERT INTO t SELECT i, 0 FROM generate_series(1, {4 * N_ODD}) AS s (i)")
+    barrier = threading.Barrier(4)
+
+    def work(part):
+        with store.subsession().begin() as tx:
+            barrier.wait(60)
+            tx.sql("UPDATE t SET n = n + 1 WHERE id % 4 = ?", [part])
+
+    for _ in range(2):
+        list(pool.map(work, range(4)))
+    assert total(store) == 8 * N_ODD
