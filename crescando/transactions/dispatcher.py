@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from crescando._clock import time
@@ -19,7 +18,7 @@ from crescando._threads import Future
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import writes_of
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
+from crescando.client.execution.dispatcher import READER, Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import DdlWaits, ddl_waits
 from crescando.client.execution.subsessions import refuse_change
@@ -84,8 +83,8 @@ class TransactionDispatcher(Dispatcher):
 
     _locker: Locker | None = None
     _savepoints: Savepoints | None = None
-    _sole_reader: int | None = None
-    """The thread that has called `mark_reads`, until another begins a statement."""
+    _sole_reader: object = None
+    """The `READER` of the latest `mark_reads`, until a statement begins in another context."""
     draft: Draft | None = None
     """Set at its first DDL that rolls back."""
 
@@ -455,9 +454,10 @@ class TransactionDispatcher(Dispatcher):
                 reads[start:] = [each for each in reads[start:] if each.is_cached]
             self._work.read_point.forget_others()
 
-        thread = self._sole_reader = get_ident()
+        reader = self._sole_reader = object()
+        READER.set(reader)
         self._queuing("", mark)()
-        return lambda: self._queuing("", withdraw)() if self._sole_reader == thread else None
+        return lambda: self._queuing("", withdraw)() if self._sole_reader is reader else None
 
     def _enqueue(self, steps: Steps[list[Any]], is_write: bool) -> StatementFlight:
         with self.lock:
@@ -535,7 +535,7 @@ class TransactionDispatcher(Dispatcher):
     def _begin_statement(self, is_write: bool) -> tuple[bool, Repeats]:
         """Return whether a statement's reads are recorded, and the earlier reads that are sent with it."""
         self._has_begun = True
-        if self._sole_reader is not None and self._sole_reader != get_ident():
+        if self._sole_reader is not None and self._sole_reader is not READER.get():
             self._sole_reader = None
         if is_write or self._work.n_writing:
             return True, []

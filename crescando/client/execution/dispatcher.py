@@ -20,6 +20,7 @@ from asyncio import AbstractEventLoop, _get_running_loop
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
@@ -152,6 +153,9 @@ class _Rebound:
     def skips_duplicates(self) -> bool:
         return getattr(self.origin, "skips_duplicates", False)
 
+
+READER = ContextVar[object]("reader", default=None)
+"""Distinguishes the queries of one statement, also in their workers, from those that other threads run."""
 
 RESENDS_MAX = 64
 """Consecutive schema changes that one operation survives; the next raises `RefusedError`."""

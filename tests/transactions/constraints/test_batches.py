@@ -3,6 +3,7 @@
 import random
 import sqlite3
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,8 @@ import crescando
 from crescando.errors import ConstraintError, RowsRejectedError, TransactionTooLargeError
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.forks.statement import ForkedChange
+from crescando.transactions.merging.errors import UnmergeableError
 from tests.scale import quick_cases, scaled
 
 TABLES = ("tags", "nodes", "roots")
@@ -210,6 +213,7 @@ def test_truncate_in_a_transaction_ignores_the_keys_between_its_tables(store, mo
     with store.begin() as transaction:
         with monkeypatch.context() as patch:
             patch.setattr(write_paths, "CHANGED_MAX", 1)
+            patch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
             with pytest.raises(TransactionTooLargeError):
                 transaction.sql("TRUNCATE roots, nodes")
         transaction.sql("SAVEPOINT full_tables")

@@ -17,7 +17,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from crescando._threads import Future
+from crescando.client.execution.dispatcher import READER
 from crescando.client.futures.workers import WorkerPool
+from crescando.engine.guard import call_with
 from crescando.errors import ReadCancelledError
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.sql.clock import carried
@@ -51,7 +53,7 @@ class DuckDbThreads:
             outcome.set_exception(ReadCancelledError(_ENDING))
         else:
             workers = workers or WorkerPool(1, "crescando-query", is_daemon=True)
-            workers.submit(outcome, carried(partial(_call, function)))
+            workers.submit(outcome, carried(partial(call_with, READER, READER.get(), _call, function)))
         return outcome
 
     def call(self, function: Callable[[], T]) -> T:
