@@ -7,6 +7,7 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable
 from crescando.errors import ConflictError, ConstraintError, LockNotAvailableError
 from crescando.transactions import write_paths
@@ -160,6 +161,23 @@ def test_a_prepared_write_passes_a_fork_with_other_rows(store, pair):
         assert pair[1].sql(f"UPDATE t SET n = 2 WHERE id > {N_ODD}").affected == n_rows - N_ODD
         assert total(tx) == 2 * n_rows - N_ODD
     assert total(store) == 2 * n_rows - N_ODD
+
+
+def test_a_request_outlasts_the_holder_that_it_examines(store, monkeypatch):
+    fill(store)
+    receive = Locker.receive_centrally
+    with store.session("b").begin(locks=True) as sharing:
+        sharing.sql("UPDATE t SET n = 1 WHERE id = 2")
+        ending = store.subsession().begin(locks=True)
+        ending.sql(STATEMENTS["update"])
+
+        def receive_late(holder, *arguments):
+            holder.close()
+            return receive(holder, *arguments)
+
+        monkeypatch.setattr(Locker, "receive_centrally", receive_late)
+        assert not is_locked(store, 1)
+        ending.rollback()
 
 
 def test_an_idle_import_survives_a_large_insert_of_other_keys(store):

@@ -84,6 +84,11 @@ class Requester(ClientHolder):
         self.error: ConflictError | None = None
         self._n_requests = 0
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether it has been closed or cancelled, and so takes no further locks."""
+        return self._is_closed or self._is_cancelled
+
     # What others have locked.
 
     def is_central(self, table: int) -> bool:

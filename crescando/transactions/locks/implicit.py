@@ -23,7 +23,7 @@ from crescando.client.locks.foreign import Locks, local_locks, locks_of_others, 
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import Coverage
 from crescando.client.locks.table import LockTable
-from crescando.errors import RefusedError
+from crescando.errors import ConflictError, ReadCancelledError, RefusedError
 from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
@@ -129,7 +129,12 @@ class ClaimedLocks:
                     examined.update(names)
                     for name, strength in covered.items():
                         holder.receive(name, strength)
-            is_done = not is_central or (yield from self._receive_centrally(covered))
+            try:
+                is_done = not is_central or (yield from self._receive_centrally(covered))
+            except (ConflictError, ReadCancelledError):
+                if holder.has_ended:  # The error is the holder's, and not the requester's.
+                    return {}
+                raise
             with self._locks.mutex:
                 for name in (each for each in covered if holder.held.get(each) != before[each]):
                     self._granted.setdefault(name, before[name])
