@@ -35,6 +35,7 @@ PLACEMENT_TESTS := tests/transactions tests/query/writes tests/client/bulk tests
 	$(patsubst %,tests/cluster/test_%.py,feeds load_nulls loads) \
 	$(call SERVER_TESTS,constraints copy ddl_transactions locked_rows locks writes)
 
+BRANCH_SAMPLE := tests/transactions/test_row_locks.py tests/transactions/constraints/test_enforcement.py tests/query/test_atomic.py
 BRANCH_TESTS := tests/query/writes tests/query/ddl tests/transactions tests/engine/scan/programs/reuse \
 	tests/interrupts tests/durability/test_power_failures.py \
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
@@ -80,6 +81,7 @@ test: $(READY) ## Check every layer, with a real cluster, a follower and Spark
 test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
+	$(PYTEST) -p tests.branches $(BRANCH_SAMPLE)
 	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
 	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 

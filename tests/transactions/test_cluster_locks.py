@@ -163,6 +163,7 @@ def test_clients_that_are_alone_on_their_tables_send_nothing(pair, monkeypatch):
     assert all(is_silent() for _ in range(20))
 
 
+@pytest.mark.real_thresholds
 def test_single_writes_of_two_clients_need_no_locks_until_a_transaction_takes_one(pair, pool, monkeypatch):
     for session in pair * 2:
         session.locking.is_default = True
@@ -178,6 +179,7 @@ def test_single_writes_of_two_clients_need_no_locks_until_a_transaction_takes_on
     assert running.result(30).rows() == [(241,)]
 
 
+@pytest.mark.real_thresholds
 def test_a_single_write_excludes_those_of_other_clients_after_a_conflict(pair, pool, monkeypatch):
     first, second = pair
     first.sql("CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
@@ -199,6 +201,7 @@ def test_a_single_write_excludes_those_of_other_clients_after_a_conflict(pair, p
     assert first.sql("SELECT code, n FROM u ORDER BY id").rows() == [(11, 12), (12, 10)]
 
 
+@pytest.mark.real_thresholds
 def test_a_joined_write_with_locks_is_not_starved_by_writes_to_what_it_reads(pair, monkeypatch):
     first, second = pair
     first.locking.is_default = True
