@@ -6,7 +6,7 @@ messages too, so that every storage process acts on them at the same log positio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
@@ -61,15 +61,6 @@ class ConfigRequests(ClientDriver):
     def holders(self) -> Future[tuple[ProcessId, ...]]:
         """Fetch the list of storage processes."""
         return then(self.layout(), lambda state: tuple(sorted(state[1].storages)))
-
-    def are_on_all_processes(self, tables: Sequence[int]) -> Future[bool]:
-        """Fetch whether every storage process stores its key ranges of some tables."""
-
-        def are_stored(state: tuple[int, StoreConfig]) -> bool:
-            _, config = state
-            return all(config.stores(process, table) for process in config.storages for table in tables)
-
-        return then(self.layout(), are_stored)
 
     def ring_members(self, scope: Scope = (FULL_RING,)) -> Future[tuple[ProcessId, ...]]:
         """Fetch the storage processes that own key ranges within a scope."""

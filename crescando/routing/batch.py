@@ -55,6 +55,19 @@ HEADER_BYTES = 64
 """Approximate overhead of each message and each submission, for flow control."""
 
 
+def spanning(table: int) -> int:
+    """Return the `Message.table` of a commit that writes a table, and has read tables on other processes.
+
+    The function is its own inverse. Only clients of a `TableConfig` use it, from level 11 on.
+    """
+    return -2 - table
+
+
+def is_spanning(table: int) -> bool:
+    """Return whether a `Message.table` is a result of `spanning`."""
+    return table <= -2
+
+
 class Message(msgspec.Struct, frozen=True):
     """A single message, as passed to the methods of a Config.
 

@@ -7,10 +7,13 @@ Invariants:
 
 - An entry belongs to at most one draft, and only that draft's messages change it.
 - A draft ends with its process, and at a restart. It loses its entries if a mirror preempts it.
+- A hidden table with a `served_id` is stored on the processes of that table, because storage moves rows
+  between the two locally.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from itertools import pairwise
 from typing import NamedTuple
@@ -24,10 +27,12 @@ from crescando.routing.base import Refusal
 from crescando.routing.control import Publish, Stage
 from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
 from crescando.schema import TableSchema
-from crescando.types import ProcessId
+from crescando.types import HIDDEN, ProcessId
 
 RESERVED_MAX = 16
 """The table ids that one `Stage` can reserve. Those that the draft does not use are lost."""
+
+_SERVED = re.compile(re.escape(HIDDEN) + r"[^$@]*@([0-9]{1,18})\$")
 
 
 class Draft(NamedTuple):
@@ -39,6 +44,11 @@ class Draft(NamedTuple):
     stamp: int = 0
     reserved: tuple[int, ...] = ()
     """The ids with which it may still create tables."""
+
+
+def served_id(table: TableSchema) -> int | None:
+    """Return ID for a hidden table named ``crescando$copy$UNIQUE@ID$NAME``, and None for any other."""
+    return int(found[1]) if (found := _SERVED.match(table.name)) else None
 
 
 def released(tables: Iterable[TableSchema], ids: Collection[int]) -> list[TableSchema]:

@@ -4,6 +4,7 @@ Invariants:
 
 - A table's holders are fixed at its creation and name incarnations, so an empty process never serves it.
 - A write reaches every live holder (a process that stores the table) or none, whatever the plug-in returns.
+- Forks, copies and staged rows have the holders of their table; the plug-in does not place them.
 - Plug-in code runs only for configuration messages. Its results become part of the encoding, whose digest
   the routers compare, and data messages are routed by lookup.
 """
@@ -26,7 +27,7 @@ from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
 from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
-from crescando.routing.batch import Message, Submission
+from crescando.routing.batch import Message, Submission, is_spanning, spanning
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
     AddColumn,
@@ -60,6 +61,7 @@ from crescando.routing.control import (
     decode_control,
 )
 from crescando.routing.definitions import declared
+from crescando.routing.drafts import served_id
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
 from crescando.routing.membership import AppMembership, ReplicaGroups, has_survivors, too_few_replicas
@@ -379,6 +381,8 @@ class TableConfig:
             return [{}]
         if sender.role != "client":
             return [Refusal(f"{sender} is not a client; only clients can read and write")]
+        if is_spanning(table) and not is_read and self.cluster_level > FIRST_LEVEL:
+            return [self._spanning_route(sender, spanning(table))]
         known = self._tables.get(table)
         if known is None:
             return [self.catalog.missing(table)]
@@ -390,6 +394,14 @@ class TableConfig:
         if is_read:
             return [{each: (FULL_RING,)} for each in targets]
         return [{each: (FULL_RING,) if each == targets[0] else () for each in targets}]
+
+    def _spanning_route(self, sender: ProcessId, written: int) -> Route:
+        """Add every process that might have to vote, since routers cannot see which tables were read."""
+        (route,) = self._choices(sender, written, is_read=False)
+        if isinstance(route, Refusal):
+            return route
+        voters = (each for each in self._state.founders if each in self.storages and each not in self.pending)
+        return {**dict.fromkeys(voters, ()), **route}
 
     def _restoring(self, sender: ProcessId) -> Restore:
         return dict(self._state.restores).get(sender, Restore())
@@ -537,11 +549,10 @@ class TableConfig:
         return after if is_same else after._routed(after.tables)
 
     def _placed(self, schema: TableSchema, sender: ProcessId, is_strict: bool) -> Self:
-        """Let the plug-in choose a new table's holders among the responding founders."""
+        """Place a new table with its `_original`, or let the plug-in choose among the responding founders."""
         name = self.catalog.visible(schema).name
-        original = next((x for x in self.tables if x.name == name and x.locked_by and not x.view), None)
-        if original is not None and not schema.view:
-            # Rewriting or truncating a table writes to it.
+        if not schema.view and (original := self._original(schema, name)) is not None:
+            # Rewriting, truncating or merging into a table writes to it.
             if is_strict and isinstance(reason := self._tables[original.id].write, str):
                 raise Refusal(reason)
             return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
@@ -557,6 +568,17 @@ class TableConfig:
         if is_strict:
             after._check_references()
         return after
+
+    def _original(self, schema: TableSchema, name: str) -> TableSchema | None:
+        """Return the table that a new one serves, or that it is to replace under this name."""
+        stored = [each for each in self.tables if each.id in self._tables and not each.view]
+        if self.cluster_level > FIRST_LEVEL:
+            served = served_id(schema)
+            # A mirror forks a followed table without locking it.
+            for each in stored:
+                if each.id == served or (served is None and each.name == name and each.followed):
+                    return each
+        return next((each for each in stored if each.name == name and each.locked_by), None)
 
     def _new_holders(
         self, name: str, live: tuple[ProcessId, ...], sender: ProcessId

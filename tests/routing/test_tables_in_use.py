@@ -69,13 +69,16 @@ def test_a_transaction_reads_and_references_a_read_only_table(store, locks):
     assert store.sql("SELECT * FROM towns ORDER BY id").rows() == [(1, "no"), (2, "no")]
 
 
-def test_a_transaction_still_cannot_write_it_or_span_nodes(store):
+def test_a_transaction_still_cannot_write_it(store):
     def write_both(transaction):
         transaction.sql("INSERT INTO towns VALUES (9, NULL)")
         transaction.sql("INSERT INTO lands VALUES ('dk')")
 
     with pytest.raises(PluginRefusedError, match="read-only"):
         store.run_transaction(write_both)
-    with pytest.raises(PluginRefusedError):
-        store.run_transaction(lambda tx: tx.sql("INSERT INTO apart SELECT count(*) FROM lands"))
-    assert store.sql("SELECT id FROM towns WHERE id = 9 UNION ALL SELECT id FROM apart").rows() == []
+    assert store.sql("SELECT id FROM towns WHERE id = 9").rows() == []
+
+
+def test_a_transaction_reads_it_from_other_nodes(store):
+    store.run_transaction(lambda tx: tx.sql("INSERT INTO apart SELECT count(*) FROM lands"))
+    assert store.sql("SELECT id FROM apart").rows() == [(2,)]

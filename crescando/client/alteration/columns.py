@@ -52,8 +52,6 @@ def fill_in_storage(
     """Fill the copy of a locked table, or raise a row's error. Return False if storage cannot do that."""
     if change.dispatcher.draft is not None:
         change.dispatcher.draft.require_stored(old.name)
-    if not change.result(change.backend.are_on_all_processes((old.id, copy.id))):
-        return False
     shape = replace(prepared.shape, table=copy.id, schema_version=copy.version)
     try:
         outcome: WriteOutcome = change.send(replace(prepared, shape=shape, schema=copy))

@@ -386,10 +386,6 @@ class Backend(Protocol):
         """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
         ...
 
-    def are_on_all_processes(self, tables: Sequence[int]) -> Future[bool]:
-        """Fetch whether every storage process stores its key ranges of some tables."""
-        ...
-
     def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
         """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
         ...

@@ -73,11 +73,10 @@ class SizeEstimate:
 
 
 def can_fork(backend: Backend, tables: Sequence[int]) -> Steps[bool]:
-    """Return whether every storage process stores some tables, and has an engine with forks and merges."""
+    """Return whether the storage processes have an engine that can fork some tables, and merge rows."""
     asked = SizeEstimate(backend, Request(MergeShape(Kind.UPDATE, tables[0], 0), (), (FULL_RING,)))
-    yield (are_stored := backend.are_on_all_processes(tables))
     yield asked.done
-    return are_stored.result() and asked.is_large_everywhere
+    return asked.is_large_everywhere
 
 
 class Preparation:

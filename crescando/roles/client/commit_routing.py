@@ -1,7 +1,8 @@
-"""Make a routing plug-in see a commit as a write to a table that the transaction has written.
+"""Route a commit under a plug-in that places whole tables. Routers see only the table of its first step.
 
-Routers see only the table of a commit's first step, and the checks of its reads come first. A plug-in that
-has made that table read-only would refuse the commit, so it begins with a check that matches no row.
+The checks of its reads come first, and a plug-in may have made the first table read-only. The commit
+therefore begins with a check of a written table that matches no row. If it has read tables on other nodes, it
+is marked as `spanning`, so that those nodes receive it too.
 """
 
 from __future__ import annotations
@@ -11,6 +12,9 @@ from msgspec.structs import replace
 from crescando.engine.statement.shape import Aggregate, Kind, Parameter, Shape
 from crescando.protocol.commits import decode_certificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
+from crescando.routing.base import Config
+from crescando.routing.batch import spanning
+from crescando.routing.tables import TableConfig
 from crescando.schema import DataType
 
 _NEVER = Parameter(0, DataType.BOOL)
@@ -32,3 +36,17 @@ def routed_by_write(request: Request) -> Request:
     certificate = replace(certificate, ranges=(certificate.ranges[at], *certificate.ranges))
     check = BatchStep(shape, (False, 0), write.schema)
     return replace(request, steps=(check, *steps), entry=encode_certificate(certificate))
+
+
+def routed_table(commit: Request, config: Config | None) -> int:
+    """Return the `Message.table` of a result of `routed_by_write`.
+
+    Any commit can be sent as a spanning one, so that is also the choice if the cached Config is too old.
+    """
+    written = commit.steps[0].shape.table
+    others = {each.shape.table for each in commit.steps if each.shape.kind is Kind.READ} - {written}
+    if not others:
+        return written
+    if not isinstance(config, TableConfig) or not (holders := config.replicas(written)):
+        return spanning(written)
+    return written if all(config.replicas(each) == holders for each in others) else spanning(written)

@@ -68,7 +68,7 @@ from crescando.protocol.messages import (
 )
 from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.roles.client.chunk_upload import ChunkUploader
-from crescando.roles.client.commit_routing import routed_by_write
+from crescando.roles.client.commit_routing import routed_by_write, routed_table
 from crescando.roles.client.config_requests import PendingConfigs
 from crescando.roles.client.liveness import QuorumWatch, Reconnector, StorageWatch
 from crescando.roles.client.lock_session import LockSession
@@ -82,7 +82,7 @@ from crescando.roles.client.session_writes import SessionWrites
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable
-from crescando.roles.client.tracking.payload import ReplicaOffsets
+from crescando.roles.client.tracking.payload import ReplicaOffsets, first_table
 from crescando.roles.client.tracking.reassembly import PageAssembler, ReadReply, replies_of
 from crescando.roles.client.tracking.records import (
     ClientEvent,
@@ -183,7 +183,9 @@ class Client:
         self._pages = PageAssembler()
         self._direct = DirectReads(me, self.limits, self.detours)
         self._replicas = self._direct.replicas
-        self._requests = RequestQueue(self._direct)
+        cache = self.config_cache
+        commit_table = (lambda x: routed_table(x, cache.config)) if self._routes_tables else first_table
+        self._requests = RequestQueue(self._direct, commit_table)
         self._uploader = ChunkUploader(me, self.limits, self.config_cache, self._direct.numbers, self._events)
         self._quorum = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
         self._seen = -1

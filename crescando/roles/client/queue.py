@@ -8,19 +8,21 @@ each such read gets a `WriteBarrier`, which is filled in when the write is submi
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Set
+from collections.abc import Callable, Set
 
+from crescando.protocol.requests import Request
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
-from crescando.roles.client.tracking.payload import Encodings, SubmissionBuilder
+from crescando.roles.client.tracking.payload import Encodings, SubmissionBuilder, first_table
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
 
 
 class RequestQueue:
     """One client's `n` unsubmitted operations. `last_write` is the number of the last submitted write."""
 
-    def __init__(self, direct: DirectReads) -> None:
+    def __init__(self, direct: DirectReads, commit_table: Callable[[Request], int] = first_table) -> None:
+        self._commit_table = commit_table
         self._waiting: deque[TokenBatch] = deque()
         self.last_write = 0
         self._direct = direct
@@ -61,7 +63,7 @@ class RequestQueue:
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[SubmissionBuilder, SentBatch]:
         """Remove the next submission's operations; return its builder and batch, numbered from `first`."""
-        builder = SubmissionBuilder(self._waiting, n_max, bytes_max, self._encodings)
+        builder = SubmissionBuilder(self._waiting, n_max, bytes_max, self._encodings, self._commit_table)
         batch = builder.sent_batch(first)
         self.n -= batch.n_open
         n_writes = batch.states.count(WRITE)

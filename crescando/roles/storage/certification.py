@@ -5,6 +5,10 @@ each validates the reads alone (`validation`). Otherwise, or if replicas must ju
 digests of their ranges as *votes*, and the writers pause at the commit. Votes that take longer than `vote_s`
 abort the transaction.
 
+Under a routing plug-in, processes own whole tables, and vote by table on a *spanning* commit. For example, a
+transaction reads `prices` on s1 and writes `orders` on s2. Each logs the digest of the reads of its table,
+and s2 then compares their sum. s3, which stores neither table, ignores the commit.
+
 Invariants:
 
 - The Config at a commit's position determines whether it needs votes, so all destinations agree.
@@ -25,12 +29,13 @@ from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operat
 from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError
+from crescando.levels import FIRST_LEVEL, level_of
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
-from crescando.roles.storage.validation import Footprint, PendingCommit, Validation
+from crescando.roles.storage.validation import Footprint, PendingCommit, Validation, table_range
 from crescando.routing.base import Multicast
 from crescando.routing.control import CommitVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
@@ -100,7 +105,12 @@ class Certifier:
         return self._since_s + self.vote_s if is_due else None
 
     def take(
-        self, certificate: CommitCertificate, steps: Sequence[Operation], config: StoreConfig, n_bytes: int
+        self,
+        config: StoreConfig,
+        certificate: CommitCertificate,
+        steps: Sequence[Operation],
+        n_bytes: int,
+        is_spanning: bool,
     ) -> None:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
         first = steps[0]
@@ -120,14 +130,24 @@ class Certifier:
                 (read if is_check else written).append((table, each))
         needed: Scope = ()
         owned, is_voted, is_writer = layout[self._me][0], False, True
-        if is_divided or (certificate.locks and len(layout) > 1):
+        if is_spanning:
+            needed = merged(table_range(step.shape.table) for step, _ in reads)
+            is_voted, is_writer = bool(reads), config.stores(self._me, steps[-1].shape.table)
+        elif is_divided or (certificate.locks and len(layout) > 1):
             needed, changed = (merged(each for _, each in footprint) for footprint in (read, written))
             writers = {process for process, (_, wanted) in layout.items() if common(wanted, changed)}
             is_voted = not all(covers(layout[process][0], needed) for process in writers)
             is_writer = self._me in writers
             if certificate.locks:
                 is_voted |= sum(bool(common(wanted, needed)) for _, wanted in layout.values()) > 1
-        if not is_writer:
+        own_writes = list(steps[len(reads) :]) if is_writer else []
+        if is_spanning:
+            reads = [each for each in reads if config.stores(self._me, each[0].shape.table)]
+            if not is_writer:  # The writers report the outcome for the whole ring.
+                self._reporter.outcome_cache(first.sender).scopes.pop(first.number, None)
+                if not reads:
+                    return
+        elif not is_writer:
             # The client waits for every range of the message. Here, neither outcome changes a row.
             nothing = Written.of(
                 first.number, first.position, [Count(key_range, 0, 0) for key_range in owned]
@@ -146,7 +166,6 @@ class Certifier:
                 checks += [(step.shape, step.parameters, (key_range,)) for key_range in local_ranges]
             elif local_ranges:
                 checks.append((step.shape, step.parameters, local_ranges))
-        own_writes = list(steps[len(reads) :]) if is_writer else []
         commit = PendingCommit(
             first.position,
             first.sender,
@@ -157,9 +176,10 @@ class Certifier:
             read,
             written,
             is_voted,
+            is_spanning,
         )
         if certificate.locks:
-            here = merged(common(owned, needed)) if needed else owned
+            here = merged(common(owned, needed)) if needed and not is_spanning else owned
             commit.has_lost_lock = self.locks.conflicts(commit, certificate.locks, here)
         if is_voted and (own_writes or certificate.locks):
             self._vote_counts[commit.position] = commit, needed, {}
@@ -269,7 +289,8 @@ def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
 def transaction_refusal(config: StoreConfig, shapes: Sequence[Shape]) -> str:
     """Return why the Config rules out the steps of a write batch or commit, or an empty string.
 
-    A table that is only checked need not be writable, but must be stored with the written ones.
+    A table that is only checked need not be writable, but must be stored with the written ones. The checks of
+    a spanning commit are not among the `shapes`.
     """
     tables = [each.table for each in shapes]
     if not (refusal := config.transaction_refusal(tables)):
@@ -289,7 +310,7 @@ def _merge_refusal(merge: Operation, table: TableSchema, config: StoreConfig) ->
         validate_merge(merge.shape, table, source)
     except StatementError as error:
         return str(error)
-    return ""
+    return _placement_refusal(config, table, source.id)
 
 
 def _fork_refusal(
@@ -303,6 +324,16 @@ def _fork_refusal(
         validate_fork(shape, table, config.catalog.by_id(shape.source))
     except StatementError as error:
         return str(error)
+    return _placement_refusal(config, table, shape.source)
+
+
+def _placement_refusal(config: StoreConfig, table: TableSchema, source: int) -> str:
+    """Refuse to take a table's rows from a source that is empty on one of its processes."""
+    if level_of(config) > FIRST_LEVEL:
+        for process in sorted(config.storages):
+            if config.stores(process, table.id) and not config.stores(process, source):
+                name = config.catalog.visible(table).name
+                return f"{config.plugin} must store table {name!r} and its hidden tables on the same nodes"
     return ""
 
 

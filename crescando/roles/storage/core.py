@@ -175,7 +175,7 @@ class Storage:
             fail=self.reporter.fail,
             stage=self._stage,
             transaction_refusal=lambda shapes: transaction_refusal(self.config, shapes),
-            certify=lambda certificate, steps, n: self.certifier.take(certificate, steps, self.config, n),
+            certify=lambda *commit: self.certifier.take(self.config, *commit),
         )
         self.waiting = self.arrivals.waiting
         self.certifier: Certifier = Certifier(me, self.limits.vote_s, self.waiting, self.reporter, multicast)

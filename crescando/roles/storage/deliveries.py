@@ -55,7 +55,7 @@ from crescando.roles.storage.scheduler.decoding import (
     ShapeCache,
     decode_runs,
 )
-from crescando.routing.batch import Delivery
+from crescando.routing.batch import Delivery, is_spanning, spanning
 from crescando.schema import TableSchema
 from crescando.types import MessageKind, ProcessId, Scope
 
@@ -91,7 +91,7 @@ class DeliveryDecoder:
     transaction_refusal : callable, optional
         Returns why a write batch or transaction with the given steps cannot run, or an empty string.
     certify : callable, optional
-        Takes the certificate, steps and size of a transaction's commit.
+        Takes the certificate, steps and size of a transaction's commit, and whether it is spanning.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class DeliveryDecoder:
         fail: Callable[[ProcessId, Failed], None],
         stage: StageChunk,
         transaction_refusal: Callable[[list[Shape]], str] = lambda _: "",
-        certify: Callable[[CommitCertificate, list[Operation], int], None] | None = None,
+        certify: Callable[[CommitCertificate, list[Operation], int, bool], None] | None = None,
     ) -> None:
         self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep | DigestJob] = Admission(
             limits.cycle_operations, limits.cycle_s
@@ -268,6 +268,8 @@ class DeliveryDecoder:
             delivery.scope_of(index),
         )
         table, steps = delivery.table.item(index), list[Operation]()
+        if spans := call.shape == CERTIFIED and is_spanning(table):
+            table = spanning(table)
         try:
             cut = decode_cut(call.parameters) if call.shape == CUT else None
             chunk = decode_chunk(call.parameters) if call.shape == ORDERED_CHUNK else None
@@ -289,9 +291,8 @@ class DeliveryDecoder:
             return MALFORMED
         if certificate and not (self._certify and is_commit(certificate, [each.shape for each in steps])):
             return MALFORMED
-        if (certificate or len(steps) > 1) and (
-            refusal := self._transaction_refusal([each.shape for each in steps])
-        ):
+        colocated = [each.shape for each in steps if not (spans and each.shape.kind is _READ_KIND)]
+        if (certificate or len(steps) > 1) and (refusal := self._transaction_refusal(colocated)):
             return refusal
         for each_step in () if certificate else steps:
             if broken := self._broken_rule(each_step.shape):
@@ -304,7 +305,7 @@ class DeliveryDecoder:
         elif chunk:
             self._stage(chunk, delivery.sender, number, at, scope)
         elif certificate and self._certify:
-            self._certify(certificate, steps, n_bytes)
+            self._certify(certificate, steps, n_bytes, spans)
         else:
             self.waiting.put(steps, at, n_bytes)
         return ""

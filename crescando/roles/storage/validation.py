@@ -46,6 +46,8 @@ class PendingCommit:
         Empty if this process holds none of the written ranges and only votes.
     is_voted : bool
         Whether votes decide it. Otherwise this process holds every range that was read.
+    is_spanning : bool
+        Whether it has read tables on other processes, so that each vote covers a table instead of a range.
     has_lost_lock : bool
         Whether `lock_history` has found a conflict, which counts as a failed check.
     refusal : str or None
@@ -61,6 +63,7 @@ class PendingCommit:
     read: Footprint
     written: Footprint
     is_voted: bool
+    is_spanning: bool = False
     has_voted: bool = False
     has_lost_lock: bool = False
     refusal: str | None = None
@@ -73,6 +76,11 @@ class PendingCommit:
     def decide(self, digests: Iterable[int]) -> None:
         """Compare the digests of all reads with those that the client saw."""
         self.refusal = "" if sum(digests) & WORD == self.expected else CONFLICT_MESSAGE
+
+
+def table_range(table: int) -> KeyRange:
+    """Return what stands for a whole table in the votes on a spanning commit."""
+    return KeyRange(table, table)
 
 
 class _WrittenRanges:
@@ -227,5 +235,6 @@ def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingC
         if read.number not in answers:
             found[commit] = None
         elif (digests := found[commit]) is not None:
-            digests[read.scope] = (digests.get(read.scope, 0) + answers[read.number]) & WORD
+            scope = (table_range(read.shape.table),) if commit.is_spanning else read.scope
+            digests[scope] = (digests.get(scope, 0) + answers[read.number]) & WORD
     return found

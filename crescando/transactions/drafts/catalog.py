@@ -109,12 +109,12 @@ class PrivateCatalog:
         self.definitions = Definitions({**self.definitions.tables, table.id: table})
         self._latest = committed, self.definitions, {**tables, table.name: table}
 
-    def numbered(self, copy: TableSchema) -> tuple[TableSchema, str]:
-        """Return a statement's hidden copy with ids for its new columns, and the name of its original."""
+    def numbered(self, copy: TableSchema) -> tuple[TableSchema, TableSchema]:
+        """Return a statement's hidden copy with ids for its new columns, and its original."""
         original = next(x for x in self.current().values() if f"{HIDDEN}{x.id}" == copy.name)
         unused = count(self.stored[original.id].columns[-1].id + 1)
         columns = (x if original.column_by_id(x.id) else replace(x, id=next(unused)) for x in copy.columns)
-        return replace(copy, columns=tuple(columns)), original.name
+        return replace(copy, columns=tuple(columns)), original
 
     def outgrown(self, tables: Iterable[TableSchema]) -> list[TableSchema]:
         """Return the changes of `stored` that new definitions need."""
@@ -157,6 +157,14 @@ def storage_for(table: TableSchema, name: str) -> TableSchema:
     placed_by = names.get(table.partition_key, "")
     stored = TableSchema(name, columns, placed_by, (), table.partition, NEW, view=table.view and "SELECT")
     return stored.keyed_by(key)
+
+
+def serving_name(unique: str, table: TableSchema) -> str:
+    """Return the name for a fork, a copy or staged rows of a table; see `routing.drafts.served_id`.
+
+    Routers place it by the table's id, since the transaction may have created or renamed the table.
+    """
+    return f"{HIDDEN}{unique}@{table.id}${table.name}"
 
 
 def has_same_key(stored: TableSchema, table: TableSchema) -> bool:

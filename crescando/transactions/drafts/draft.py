@@ -47,7 +47,14 @@ from crescando.transactions.commit.certification import are_temporary, leave_sna
 from crescando.transactions.commit.ending import Ending
 from crescando.transactions.commit.publication import publish_steps
 from crescando.transactions.drafts.backend import DraftBackend, DraftDispatcher
-from crescando.transactions.drafts.catalog import NEW, Definitions, PrivateCatalog, has_same_key, storage_for
+from crescando.transactions.drafts.catalog import (
+    NEW,
+    Definitions,
+    PrivateCatalog,
+    has_same_key,
+    serving_name,
+    storage_for,
+)
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
@@ -104,9 +111,9 @@ class Draft:
     def create_copy(self, copy: TableSchema) -> None:
         """Create the hidden table with which a statement rewrites a locked one."""
         copy, original = self.catalog.numbered(copy)
-        require_writable(self.catalog.current()[original])
+        require_writable(original)
         abandoned = {x.id: None for x in self.catalog.current().values() if x.name == copy.name}
-        self._update(Definitions({**abandoned, self._create(copy, original): copy}))
+        self._update(Definitions({**abandoned, self._create_like(copy, original): copy}))
 
     def redefine_copies(self, copies: Sequence[TableSchema]) -> None:
         """Change such tables, which stay hidden."""
@@ -163,18 +170,21 @@ class Draft:
         was_deferrable, self._was_deferrable = self._was_deferrable, can_defer(table)
         is_in_series = was_deferrable and self._was_deferrable
         if not (is_in_series and self._deferred.unused_ids and self.catalog.stored):
-            return self._create(table, table.name, reserves_ids=is_in_series)
+            return self._create(self._storage_for(table), reserves_ids=is_in_series)
         with self._mutex:
             self.check_open()
-            hidden = self._deferred.add(self._storage_for(table, table.name))
+            hidden = self._deferred.add(self._storage_for(table))
         self.catalog.stored[hidden.id] = hidden
         return hidden.id
 
-    def _storage_for(self, table: TableSchema, name: str) -> TableSchema:
-        return storage_for(table, f"{HIDDEN}{self._home.nonce().hex()}${name}")
+    def _storage_for(self, table: TableSchema) -> TableSchema:
+        return storage_for(table, f"{HIDDEN}{self._home.nonce().hex()}${table.name}")
 
-    def _create(self, table: TableSchema, name: str, *, reserves_ids: bool = False) -> int:
-        hidden = self._storage_for(table, name)
+    def _create_like(self, copy: TableSchema, original: TableSchema) -> int:
+        """Create the storage of a copy or a fork on the nodes of its original, and return its id."""
+        return self._create(storage_for(copy, serving_name(self._home.nonce().hex(), original)))
+
+    def _create(self, hidden: TableSchema, *, reserves_ids: bool = False) -> int:
         self._stage(tables=[hidden], reserves_ids=reserves_ids)
         return next(key for key, each in reversed(self.catalog.stored.items()) if each.name == hidden.name)
 
@@ -360,7 +370,7 @@ class Draft:
         is_shared = table.shared_id in self.fenced_ids()
         if not (is_shared or self._wait(can_fork(self._backend, [table.id]))):
             return None
-        stored = self.catalog.stored[self._create(table, table.name)]
+        stored = self.catalog.stored[self._create_like(table, table)]
         self._bypass_snapshot([stored.id])
         if is_shared:  # Other sessions must write it too from the position at which it is filled.
             fence = self.catalog.stored[table.shared_id].fence

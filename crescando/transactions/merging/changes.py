@@ -77,7 +77,7 @@ class TableChanges:
         self.is_amendable = footprint.amends_rows(table.name)
         staged = staged.union(self.old_columns) if self.is_amendable else staged
         names = keyed.column_names if self._inserts else staged
-        self._area, self._new_staging = area, partial(area.create, keyed, names, DataType.INT8)
+        self._new_staging = partial(area.create, keyed, names, DataType.INT8)
         self.staged: StagingTable = self._new_staging()
         self._referenced = {key.references for _, key in footprint.referenced if key.table == table.name}
 
@@ -140,7 +140,6 @@ class TableChanges:
         if not (earlier.n_rows and any(selected(page).any() for page in earlier.pages([*names, TAG]))):
             return
         self.staged = self._new_staging()
-        self._area.require_on_all_processes([self.staged])
         plain: list[Key] = [each for each in self.keys if not isinstance(each, Unique)]
         gained = {each: self.keys[each].gained.ascending().copy() for each in plain}
         for page in earlier.pages(earlier.schema.column_names):

@@ -175,7 +175,7 @@ class LargeChange(SchemaChange):
             area.keep_alive()
 
     def require_support(self, tables: Collection[TableSchema]) -> None:
-        """Raise `UnmergeableError` unless every storage process stores some tables, and can merge rows."""
+        """Raise `UnmergeableError` unless storage can merge rows into some tables."""
         if not self.wait(can_fork(self.backend, [each.id for each in tables])):
             raise UnmergeableError
 
@@ -195,7 +195,6 @@ class Merge:
         self.further_claims: Collection[Claim] = ()
         """Those on rows that the statement locks without changing them."""
         self.check = partial(change.keep_alive, area)
-        area.require_on_all_processes([each.staged for each in self._changes.values()])
 
     @cached_property
     def _pinned(self) -> Pinned:

@@ -20,7 +20,7 @@ from crescando.errors import CrescandoError, RowsRejectedError
 from crescando.expressions.expression import col
 from crescando.expressions.values.columns import null_column
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.transactions.merging.errors import UnmergeableError
+from crescando.transactions.drafts.catalog import serving_name
 from crescando.types import HIDDEN
 
 TAG = f"{HIDDEN}tag"
@@ -94,7 +94,7 @@ class StagingArea:
             for each in table.columns
             if each.name in names
         ]
-        name = f"{HIDDEN}{self._owner:x}-{len(self._tables)}${table.name}"
+        name = serving_name(f"{self._owner:x}-{len(self._tables)}", table)
         schema = TableSchema(
             name,
             (*columns, ColumnDef(TAG, tag, False, tag_id)),
@@ -105,12 +105,6 @@ class StagingArea:
         catalog = change.result(change.backend.stage(self._owner, tables=[schema]))
         self._tables.append(StagingTable(change, catalog.table(name)))
         return self._tables[-1]
-
-    def require_on_all_processes(self, tables: Collection[StagingTable]) -> None:
-        """Raise `UnmergeableError` if a routing plug-in keeps one of some tables from a storage process."""
-        ids = [each.schema.id for each in tables]
-        if not self._change.result(self._change.backend.are_on_all_processes(ids)):
-            raise UnmergeableError
 
     def keep_alive(self) -> None:
         """See `StagingTable.keep_alive`. A selective query can take longer than a lease to find a page."""

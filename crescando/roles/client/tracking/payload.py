@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from itertools import accumulate, chain
 from typing import Any, overload
@@ -88,17 +88,28 @@ def _steps(n: int) -> tuple[U32, U32]:
     return factors, np.uint32(1013904223) * np.cumsum(powers, dtype=np.uint32)
 
 
+def first_table(commit: Request) -> int:
+    """Return the table by which a commit is normally routed."""
+    return commit.steps[0].shape.table
+
+
 class SubmissionBuilder:
     """Build one submission from the front of the queue `waiting`, removing the requests that it takes.
 
     It takes at most `n_max` requests, and stops once payloads and shapes reach `bytes_max`, which the last
     request may exceed. `encodings` is a cache that a client shares between its submissions. `tokens` and
-    `requests` describe the operations taken.
+    `requests` describe the operations taken. `commit_table` returns the `Message.table` of a commit.
     """
 
     def __init__(
-        self, waiting: deque[TokenBatch], n_max: int, bytes_max: int, encodings: Encodings | None = None
+        self,
+        waiting: deque[TokenBatch],
+        n_max: int,
+        bytes_max: int,
+        encodings: Encodings | None = None,
+        commit_table: Callable[[Request], int] = first_table,
     ) -> None:
+        self._commit_table = commit_table
         self._encodings = {} if encodings is None else encodings
         self.tokens: list[int] = []
         self._shapes: dict[bytes, int] = {}
@@ -142,7 +153,7 @@ class SubmissionBuilder:
             elif request.entry and request.steps:
                 calls, grows = self._calls(request.steps)
                 payload = encode_call(CERTIFIED, request.entry, calls)
-                kind, table = _WRITE_MESSAGE, request.steps[0].shape.table
+                kind, table = _WRITE_MESSAGE, self._commit_table(request)
             elif request.entry and shape.kind is _READ:
                 payload, kind, table, grows = (
                     encode_call(CUT, request.entry),
