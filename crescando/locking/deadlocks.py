@@ -9,11 +9,12 @@ the cycle remains after all replies, its waits all existed at the time of the pr
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
 from crescando.locking.messages import Deadlocked, Wanted
-from crescando.locking.queues import Wait
+from crescando.locking.queues import Activity, Wait
 from crescando.locking.records import LockRecords, remote_holder
 from crescando.locking.sessions import Outbox, Session
 
@@ -22,6 +23,7 @@ class _Suspicion(NamedTuple):
     cycle: list[Wait]
     probes: dict[Session, int]
     """The `Session.n_replies` that each client must reach."""
+    activities: dict[Wait, Activity]
 
 
 class Deadlocks:
@@ -36,19 +38,28 @@ class Deadlocks:
         cycle = self._queues.cycle_through(wait)
         if not cycle or (victim := max(cycle, key=attrgetter("since_s"))) in self._by_victim:
             return
-        probes = {}
-        for session in dict.fromkeys(remote_holder(each).session for each in cycle):
-            session.probe(self._outbox, Wanted((), ()))
-            probes[session] = session.n_probes
-        self._by_victim[victim] = _Suspicion(cycle, probes)
+        requests: dict[Session, list[int]] = {}
+        for each in cycle:
+            requests.setdefault(remote_holder(each).session, []).append(each.number)
+        for session, numbers in requests.items():
+            session.probe(self._outbox, Wanted((), (), tuple(numbers)))
+        first, probes = cycle.index(victim), {each: each.n_probes for each in requests}
+        self._by_victim[victim] = _Suspicion(cycle[first:] + cycle[:first], probes, {})
+
+    def on_described(self, session: Session, by_request: Mapping[int, Activity]) -> None:
+        """Record what a probed client runs."""
+        for suspicion in self._by_victim.values():
+            for each in suspicion.cycle:
+                if remote_holder(each).session is session and each.number in by_request:
+                    suspicion.activities[each] = by_request[each.number]
 
     def resolve(self) -> None:
         """End the victims of the confirmed cycles, and discard the cycles that have dissolved."""
-        for victim, (cycle, probes) in list(self._by_victim.items()):
+        for victim, (cycle, probes, activities) in list(self._by_victim.items()):
             if self._is_intact(cycle):
                 if any(session.n_replies < n_probes for session, n_probes in probes.items()):
                     continue
-                self._end(victim)
+                self._end(victim, tuple(activities.get(each, Activity()) for each in cycle))
             del self._by_victim[victim]
             for each in filter(_is_open, cycle):
                 self.examine(each)
@@ -59,11 +70,11 @@ class Deadlocks:
             for wait, awaited in zip(cycle, cycle[1:] + cycle[:1], strict=True)
         )
 
-    def _end(self, victim: Wait) -> None:
+    def _end(self, victim: Wait, cycle: tuple[Activity, ...]) -> None:
         is_lasting = any(each.is_lasting for each in self._queues.own_blockers(victim))
         self._queues.dequeue(victim)
         session = remote_holder(victim).session
-        self._outbox.setdefault(session, []).append(Deadlocked(victim.number, is_lasting))
+        self._outbox.setdefault(session, []).append(Deadlocked(victim.number, is_lasting, cycle))
 
 
 def _is_open(wait: Wait) -> bool:

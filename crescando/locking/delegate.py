@@ -55,7 +55,16 @@ from crescando.locking.messages import (
     key_of,
 )
 from crescando.locking.modes import LockMode, LockStrength
-from crescando.locking.queues import Holder, LockQueues, LoggedWait, Name, NameWait, TableWait, Wait
+from crescando.locking.queues import (
+    Holder,
+    LockQueues,
+    LoggedWait,
+    Name,
+    NameWait,
+    TableWait,
+    Wait,
+    activity_of,
+)
 from crescando.types import NO_POSITION
 
 
@@ -80,8 +89,8 @@ class Events:
 
     replies: dict[Wait | Trial, Granted | None] = field(default_factory=dict)
     """None for a trial that a new right covers, and that the client must repeat by itself."""
-    victims: dict[Wait, bool] = field(default_factory=dict)
-    """The waits that a deadlock has ended, each with `Deadlocked.is_lasting`."""
+    victims: dict[Wait, Deadlocked] = field(default_factory=dict)
+    """The waits that a deadlock has ended."""
     wanted: list[Holder] = field(default_factory=list)
     wanted_tables: list[int] = field(default_factory=list)
     lost: list[Holder] = field(default_factory=list)
@@ -391,7 +400,7 @@ class LockDelegate(LockQueues):
         wait = self.requests.get(reply.number)
         if wait is not None and not isinstance(wait, Trial):
             self.withdraw(wait)
-            events.victims[wait] = reply.is_lasting
+            events.victims[wait] = reply
             self.grant()
 
     def _on_delegate(self, item: Delegate, events: Events) -> None:
@@ -419,10 +428,14 @@ class LockDelegate(LockQueues):
                 if self.owns_all:
                     self._keep_used_spaces()
                 self._give_up(_space_of(wait), events, is_voluntary=True)
-        self.outbox.append(self._presence(owners))
+        self.outbox.append(self._presence(owners, item.requests))
 
-    def _presence(self, owners: Mapping[TableState | TableTurn, Holder]) -> Present:
-        return Present(tuple((lock, self._owner(holder)) for lock, holder in owners.items()))
+    def _presence(self, owners: Mapping[TableState | TableTurn, Holder], numbers: Iterable[int]) -> Present:
+        waits = [each for each in map(self.requests.get, numbers) if isinstance(each, Wait)]
+        return Present(
+            tuple((lock, self._owner(holder)) for lock, holder in owners.items()),
+            tuple((each.number, activity_of(each)) for each in waits),
+        )
 
 
 def _space_of(wait: NameWait | TableWait) -> Space:

@@ -455,6 +455,7 @@ class LockManager:
 
     def _on_present(self, session: Session, item: Present) -> None:
         session.n_replies += 1
+        self._deadlocks.on_described(session, dict(item.activities))
         owners = {lock: session.holder_of(owner) for lock, owner in item.owners}
         for wait in list(self.queues.logged_waits) if owners and self._state is not None else ():
             assert self._state is not None

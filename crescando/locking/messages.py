@@ -14,7 +14,7 @@ from zlib import crc32
 import msgspec
 
 from crescando.locking.modes import LockMode
-from crescando.locking.queues import Name
+from crescando.locking.queues import Activity, Name
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
 
@@ -203,6 +203,8 @@ class Present(_Item, frozen=True, tag="present"):
     """The one reply to each `Wanted`, with the holders of those of its `tables` that a transaction has."""
 
     owners: tuple[tuple[TableState | TableTurn, Owner], ...]
+    activities: tuple[tuple[int, Activity], ...] = ()
+    """Those of the `Wanted.requests` that are still open."""
 
 
 class Ask(_Item, frozen=True, tag="ask"):
@@ -298,6 +300,8 @@ class Deadlocked(_Item, frozen=True, tag="deadlocked"):
 
     number: int
     is_lasting: bool
+    cycle: tuple[Activity, ...]
+    """Begins with the victim. Each waits for the next."""
 
 
 class Delegate(_Item, frozen=True, tag="delegate"):
@@ -318,6 +322,8 @@ class Wanted(_Item, frozen=True, tag="wanted"):
 
     holders: tuple[int, ...]
     tables: tuple[TableState | TableTurn, ...]
+    requests: tuple[int, ...] = ()
+    """The client's waits that appear to be part of a deadlock."""
 
 
 class Accepted(_Item, frozen=True, tag="accepted"):

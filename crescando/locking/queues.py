@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from crescando.locking.modes import LockMode, LockStrength
 
@@ -34,7 +34,17 @@ ADVISORY, NEW_OBJECTS = -1, -2
 COURTESY_S = 0.05
 """The first time for which a request with `Courtesy` joins the queue."""
 
+STATEMENT_LENGTH_MAX = 300
+
 _SINCE = attrgetter("since_s")
+
+
+class Activity(NamedTuple):
+    """What a waiter runs, for the report of a deadlock. Only a server's session has a `pid` and a `role`."""
+
+    statement: str = ""
+    pid: int = 0
+    role: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +54,8 @@ class Party:
     wait: Wait | None = None
     number: int = 0
     """Identifies it within its client, once the manager has had to know it."""
+    describe: Callable[[], Activity] | None = None
+    """Takes precedence over the `statement` of its wait."""
 
 
 class Holder:
@@ -85,6 +97,7 @@ class _Wait:
     """That of the request to the manager, if there is one. A client's queues do not grant such a wait."""
     context: Any = None
     """What the owner of the queues needs in order to end the wait."""
+    statement: str = ""
 
 
 @dataclass(slots=True, eq=False)
@@ -123,6 +136,15 @@ class LoggedWait(_Wait):
 
 
 Wait = NameWait | TableWait | LoggedWait
+
+
+def activity_of(wait: Wait) -> Activity:
+    """Return what a waiter in this process runs, with the beginning of its statement."""
+    describe = wait.holder.party.describe
+    activity = Activity(wait.statement) if describe is None else describe()
+    if len(activity.statement) <= STATEMENT_LENGTH_MAX:
+        return activity
+    return activity._replace(statement=f"{activity.statement[:STATEMENT_LENGTH_MAX]}...")
 
 
 @dataclass(slots=True)

@@ -32,6 +32,7 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.locks.deadlocks import RUNNING
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
 from crescando.engine.statement.row_errors import LargeResultError
@@ -858,6 +859,7 @@ class Executor:
             catalog = verified(run.dispatcher.catalog(), run.planned_for)
             found = known if known and known.catalog is catalog else self._lookup(text, catalog, is_exact)
             try:
+                RUNNING.statement = run.text if isinstance(text, Bound) else text
                 return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact))
             except ReadInterruptedError:
                 if attempt:
@@ -870,6 +872,8 @@ class Executor:
                     run.catalog()
                 if run.dispatcher.catalog() == catalog:
                     raise
+            finally:
+                RUNNING.statement = ""
 
     def _start(self, text: Source, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""

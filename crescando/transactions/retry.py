@@ -18,7 +18,8 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
-from crescando.client.locks.table import LastingDeadlockError, LockTable
+from crescando.client.locks.deadlocks import LastingDeadlockError
+from crescando.client.locks.table import LockTable
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,

@@ -404,7 +404,9 @@ def schema_conflict(used: Iterable[TableSchema], catalog: Catalog) -> ConflictEr
         ):
             problem = f"table {old.name!r}, which the transaction uses, was altered or dropped"
             break
-        if new != old:  # A lock creates a version even if its statement fails.
+        if is_fenced and new != old:
+            problem = f"table {old.name!r}, which the transaction uses, was locked by a large write"
+        elif new != old:  # A lock creates a version even if its statement fails.
             problem = (
                 f"table {old.name!r}, which the transaction uses, was locked by a large write, a bulk load "
                 "or a schema change, or a view of it was changed"

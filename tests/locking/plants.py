@@ -56,7 +56,7 @@ def no_surrender_when_wanted(monkeypatch):
 @plant("missed deadlock")
 def no_owners_of_logged_locks(monkeypatch):
     original = LockDelegate._presence
-    monkeypatch.setattr(LockDelegate, "_presence", lambda self, _: original(self, {}))
+    monkeypatch.setattr(LockDelegate, "_presence", lambda self, _, numbers: original(self, {}, numbers))
 
 
 @plant("false deadlock")

@@ -17,6 +17,7 @@ from crescando.locking.messages import (
     Wanted,
 )
 from crescando.locking.modes import LockStrength
+from crescando.locking.queues import Activity
 from tests.locking.bench import A, B, Bench, C, acquire, report, row
 
 GATE = Lock(1, b"", LockStrength.UPDATE)
@@ -51,18 +52,22 @@ def test_the_holder_of_a_gate_passes_the_waiters_that_the_gate_stops():
     assert granted(bench.send(C, End(99))) == [(A, 2)]
 
 
+PROBE = Wanted((), (), (2,))
+
+
 def crossed_waits():
     bench = Bench.central()
     bench.send(A, acquire(1, row(1)))
     bench.send(B, acquire(1, row(2)))
     bench.send(A, acquire(1, row(2), number=2))
-    assert bench.send(B, acquire(1, row(1), number=2)) == {A: [Wanted((), ())], B: [Wanted((), ())]}
-    assert bench.send(B, Present(())) == {}
+    assert bench.send(B, acquire(1, row(1), number=2)) == {A: [PROBE], B: [PROBE]}
+    assert bench.send(B, Present((), ((2, Activity("of B")),))) == {}
     return bench
 
 
 def test_the_latest_wait_of_a_confirmed_cycle_is_its_victim():
-    assert crossed_waits().send(A, Present(())) == {B: [Deadlocked(2, is_lasting=False)]}
+    report = Deadlocked(2, is_lasting=False, cycle=(Activity("of B"), Activity("of A")))
+    assert crossed_waits().send(A, Present((), ((2, Activity("of A")),))) == {B: [report]}
 
 
 def test_a_withdrawal_in_flight_causes_no_deadlock():

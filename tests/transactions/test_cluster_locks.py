@@ -246,6 +246,22 @@ def test_a_deadlock_through_the_local_waits_of_two_clients_ends_its_last_wait(pa
         transaction.commit()
 
 
+@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
+@pytest.mark.parametrize("n_clients", [1, 2])
+def test_a_deadlock_names_both_statements(pair, pool, stack, n_clients, dialect):
+    first, second = (
+        stack.enter_context(x.subsession(dialect=dialect)) for x in (pair[0], pair[n_clients - 1])
+    )
+    one, two = first.begin(locks=True), second.begin(locks=True)
+    one.sql(LOCK.format("a", 1))
+    two.sql(LOCK.format("a", 2))
+    running = blocked(pool, first, one, update := "UPDATE a SET n = 7 WHERE id = 2")
+    with pytest.raises(DeadlockError) as raised:
+        two.sql(victim := LOCK.format("a", 1))
+    assert f"[{victim}] waits for [{update}], which waits for this transaction" in str(raised.value)
+    assert running.result(30).affected == 1
+
+
 def test_an_idle_holder_loses_its_locks_to_another_client(pair):
     pair[0].locking.idle_s = 0.2
     idle = pair[0].begin(locks=True)

@@ -21,12 +21,13 @@ from crescando._signals import has_interrupted
 from crescando._threads import Future
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.deadlocks import RUNNING, deadlock
 from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
 from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
-from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotAvailableError
+from crescando.errors import ClosedError, ConflictError, LockNotAvailableError
 from crescando.locking.delegate import Events, Trial
 from crescando.locking.messages import (
     Granted,
@@ -37,7 +38,7 @@ from crescando.locking.messages import (
     TableState,
 )
 from crescando.locking.modes import LockMode
-from crescando.locking.queues import ADVISORY, Holder, LoggedWait, Party, Wait
+from crescando.locking.queues import ADVISORY, Holder, LoggedWait, Party, Wait, activity_of
 from crescando.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
 
@@ -56,15 +57,6 @@ LOST = "the transaction has lost its locks while its client was disconnected; ru
 def lock_timeout() -> LockNotAvailableError:
     """Return the error of a wait that has lasted too long."""
     return LockNotAvailableError("canceling statement due to lock timeout")
-
-
-class LastingDeadlockError(DeadlockError):
-    """A deadlock through a lock that the session keeps after the rollback, so a retry would meet it again."""
-
-
-def _deadlock(*, is_lasting: bool) -> DeadlockError:
-    kind = LastingDeadlockError if is_lasting else DeadlockError
-    return kind("deadlock detected; the transaction was rolled back, so run it again")
 
 
 class LockTable(LockState):
@@ -175,8 +167,10 @@ class LockTable(LockState):
         """
         queues = self.queues
         if not isinstance(request, Trial):
+            request.statement = RUNNING.statement
             if own := queues.own_blockers(request):
-                raise _deadlock(is_lasting=any(each.is_lasting for each in own))
+                cycle = map(activity_of, queues.cycle_through(request))
+                raise deadlock(cycle, is_lasting=any(each.is_lasting for each in own))
             if any(
                 has_interrupted(cast("ClientHolder", each).thread) for each in queues.holders_for(request)
             ):
@@ -341,8 +335,8 @@ class LockTable(LockState):
             cast("ClientHolder", holder).lose(ConflictError(LOST))
         if events.lost:
             self.on_lost()
-        for wait, is_lasting in events.victims.items():
-            fail(wait.context.done, _deadlock(is_lasting=is_lasting))
+        for wait, report in events.victims.items():
+            fail(wait.context.done, deadlock(report.cycle, is_lasting=report.is_lasting))
         for trial in (each for each in events.replies if isinstance(each, Trial)):
             trial.context.done.set_result(None)
         for each in idle:

@@ -62,6 +62,7 @@ class StatementRun:
         "n_created_rows",
         "planned_for",
         "table_locks",
+        "text",
         "timeout_s",
     )
 
@@ -84,6 +85,8 @@ class StatementRun:
         """Where its work in DuckDB waits for its turn; by default that starts at once."""
         self.table_locks: TableLocks | None = None
         """The locks that a write has taken before its reads."""
+        self.text = ""
+        """The statement as it was written, if the executor receives a translation."""
         self.n_created_rows: int | None = None
         self._step: Any = None  # The handle or `Cancellation` of the current step.
 

@@ -181,7 +181,7 @@ class PostgresExecutor:
 
         def start(run: StatementRun, catalog: Catalog) -> Any:
             bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
-            run.planned_for = bound.translated.used
+            run.planned_for, run.text = bound.translated.used, text
             return run.track(follow(bound, executor.start(run, bound.source, bound.values)))
 
         def enqueue(work: Callable[[StatementRun, Catalog], Any]) -> StatementHandle:
@@ -270,13 +270,13 @@ class PostgresExecutor:
         needs_refresh = translated.needs_refresh or translated.calls_source
         if needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
             raise TableChangedError
-        run.planned_for = translated.used
+        run.planned_for, run.text = translated.used, text
         return presented(self._executor.perform(run, source, values), translated)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
         bound = [self._dialect.bind(text, each, catalog) for each in sets]
         translated = bound[0].translated if bound else self._dialect.translate(text, (), catalog)
-        run.planned_for = translated.used
+        run.planned_for, run.text = translated.used, text
         # Values of other types can need another translation, and so another request.
         batches = [(each, [x.values for x in group]) for each, group in groupby(bound, lambda x: x.source)]
         if len(batches) <= 1:

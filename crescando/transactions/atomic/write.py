@@ -39,7 +39,8 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
-from crescando.client.locks.table import LastingDeadlockError, LockTable
+from crescando.client.locks.deadlocks import LastingDeadlockError
+from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 
 from crescando import errors
 from crescando._logs import get_logger
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
+from crescando.client.locks.deadlocks import DescribedDeadlockError
 from crescando.engine.functions import Cause
+from crescando.locking.queues import Activity
 from crescando.memory.pool import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
@@ -22,6 +24,23 @@ _RETRY = "The transaction might succeed if retried."
 
 
 PgError = errors.PostgresError
+
+
+class PgDeadlockError(PgError):
+    """The error of a deadlock. Its detail is added once it is known which statements the role may see."""
+
+    def __init__(self, cycle: Sequence[Activity]) -> None:
+        super().__init__("40P01", "deadlock detected", hint=_RETRY)
+        self.cycle = cycle
+
+    def describe(self, may_see: Callable[[Activity], bool]) -> None:
+        """Set the detail to one line for each waiter."""
+        lines = []
+        for each in self.cycle:
+            is_visible = each is self.cycle[0] or may_see(each)
+            statement = (each.statement or "a call without SQL") if is_visible else "<insufficient privilege>"
+            lines.append(f"Process {each.pid}: {statement}" if each.pid else f"A Python client: {statement}")
+        self.detail = "\n".join(["Each of these waits for the next, and the last for the first.", *lines])
 
 
 def concurrent_ddl() -> PgError:
@@ -61,6 +80,9 @@ def from_exception(error: BaseException, written: TableSchema | None = None) -> 
     if not isinstance(error, errors.CrescandoError) or error.sqlstate == "XX000":
         _log.error("internal error", exc_info=error)
         return PgError("XX000", f"internal error: {type(error).__name__}", hint="See the server's log.")
+    if isinstance(error, errors.RefusedError) and error.reason.startswith(errors.LOCKED):
+        cause = "another session has locked the table"
+        return PgError("40001", f"could not serialize access, because {cause}", hint=_RETRY)
     if isinstance(error, errors.TableChangedError) or errors.is_contention(error):
         return concurrent_ddl()
     if isinstance(error, errors.OperationError) and error.applied != "no":
@@ -105,6 +127,8 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
             return _rejection(error, written)
         case errors.ConversionError():
             return _conversion(error)
+        case DescribedDeadlockError():
+            return PgDeadlockError(error.cycle)
         case errors.QueryMemoryError():
             return PgError(sqlstate, str(error))
         case errors.ReadFailedError():  # Its key may be a hidden one, and of any table.

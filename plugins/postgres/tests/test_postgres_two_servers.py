@@ -316,3 +316,27 @@ def test_copy_does_not_store_values_that_it_read_for_an_earlier_type(pair, n_row
         copy_beside_ddl()
 
     assert first.execute("SELECT v FROM t").fetchall() == []
+
+
+@pytest.mark.parametrize("n_servers", [1, 2])
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_a_deadlock_names_the_statements_that_the_role_may_see(servers, pair, n_servers, is_trusted):
+    first = pair[0]
+    first.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0)")
+    first.execute("DROP ROLE IF EXISTS clerk; CREATE ROLE clerk; GRANT ALL ON t TO clerk")
+    with psycopg.connect(servers[n_servers - 1].url, autocommit=True) as victim, ThreadPoolExecutor() as pool:
+        if not is_trusted:
+            victim.execute("SET ROLE clerk")
+        first.execute("BEGIN; UPDATE t SET n = 1 WHERE id = 1")
+        victim.execute("BEGIN; UPDATE t SET n = 1 WHERE id = 2")
+        running = pool.submit(first.execute, statement := "DELETE FROM t WHERE id = 2")
+        blockers = f"SELECT pg_blocking_pids({first.info.backend_pid})"
+        until(lambda: pair[1].execute(blockers).fetchone() == ([victim.info.backend_pid],), "a wait")
+        with pytest.raises(psycopg.errors.DeadlockDetected) as raised:
+            victim.execute("UPDATE t SET n = 2 WHERE id = 1")
+        running.result(30)
+        first.execute("ROLLBACK")
+        assert raised.value.diag.message_detail.splitlines()[1:] == [
+            f"Process {victim.info.backend_pid}: UPDATE t SET n = 2 WHERE id = 1",
+            f"Process {first.info.backend_pid}: {statement if is_trusted else '<insufficient privilege>'}",
+        ]

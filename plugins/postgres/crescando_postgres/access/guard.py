@@ -21,7 +21,7 @@ from crescando_postgres.access.privileges import Rights, denied, of_database, of
 from crescando_postgres.access.roles import MAIN, READ_ONLY, Catalog, roles_of
 from crescando_postgres.auth import READ_ONLY_USER, USER
 from crescando_postgres.copy.tables import find_table
-from crescando_postgres.errors import PgError, concurrent_ddl
+from crescando_postgres.errors import PgDeadlockError, PgError, concurrent_ddl
 
 if TYPE_CHECKING:
     from crescando_postgres.session.settings import Settings
@@ -176,7 +176,10 @@ class Guard:
             raise concurrent_ddl()
 
     def redact(self, error: PgError) -> None:
-        """Remove from an error the values of a table that the role cannot read."""
+        """Omit from an error the statements and the values of tables that the role cannot read."""
+        if isinstance(error, PgDeadlockError):
+            roles = roles_of(self.rights.catalog)
+            error.describe(lambda waiter: roles.may_see(self.role, waiter.role or MAIN))
         if not self._settings.path.role or not error.sqlstate.startswith(("22", "23")):
             return
         rights = self.rights

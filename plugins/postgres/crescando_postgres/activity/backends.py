@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
 from crescando.client.locks.listing import awaited_kind
+from crescando.locking.queues import Activity
 from crescando_postgres.activity.statements import StatementStatistics
+from crescando_postgres.auth import without_password
 
 if TYPE_CHECKING:
     import crescando
@@ -28,6 +30,8 @@ STATES = ACTIVE, IDLE, IN_TRANSACTION, ABORTED = (
     "idle in transaction",
     "idle in transaction (aborted)",
 )
+
+SHOWN_LENGTH_MAX = 1023
 
 Totals = defaultdict[str, float]
 
@@ -50,6 +54,11 @@ class Backend:
     cancel: Callable[[], None]
     cancel_with_key: Callable[[bytes], None]
     terminate: Callable[[PgError], None]
+
+    def activity(self) -> Activity:
+        """Return its current or latest statement, without a password."""
+        query = without_password(self.transaction.activity.query[:SHOWN_LENGTH_MAX])
+        return Activity(query, self.pid, self.role)
 
     @property
     def state(self) -> str:
@@ -85,6 +94,8 @@ class Backends:
 
     def add(self, backend: Backend) -> None:
         self._open[backend.pid] = backend
+        if (party := backend.store._dispatcher.party) is not None:
+            party.describe = backend.activity
 
     def get(self, pid: int) -> Backend | None:
         return self._open.get(pid)

@@ -11,9 +11,6 @@ import msgspec
 from crescando.client.locks.listing import Description, Lock, Parties
 from crescando.types import ProcessId
 from crescando_postgres.activity.backends import ABORTED, ACTIVE, IDLE, Backend
-from crescando_postgres.auth import without_password
-
-SHOWN_LENGTH_MAX = 1023
 
 NO_PID = 0
 """Stands for a blocker that is not a known session, as PostgreSQL reports a prepared transaction."""
@@ -77,8 +74,7 @@ def describe(backend: Backend) -> Description:
         n_transactions=activity.n_commits + activity.counts["rollback"],
         advisory_locks=_advisory_locks(backend),
     )
-    query = without_password(activity.query[:SHOWN_LENGTH_MAX])
-    return Description(backend.pid, query, msgspec.msgpack.encode(record))
+    return Description(backend.pid, backend.activity().statement, msgspec.msgpack.encode(record))
 
 
 def _advisory_locks(backend: Backend) -> list[AdvisoryLock]:
