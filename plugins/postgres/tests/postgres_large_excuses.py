@@ -1,0 +1,174 @@
+"""Recognize the documented differences from PostgreSQL in a step of a large schedule.
+
+Each function stands for one row of "Differences from PostgreSQL" in docs/guides/writes.md, or for one item of
+the list for table locks to which that section refers. It accepts only the outcomes that the row predicts, and
+only if the statements that would cause them have run on the same keys.
+"""
+
+from typing import NamedTuple
+
+from postgres_large_statements import Effect
+
+from crescando.transactions import write_paths
+
+WAITS = None, "55P03", "40P01"
+"""The outcomes of a statement that has met a lock."""
+
+
+class Difference(NamedTuple):
+    """A statement with different outcomes, of which None means that it still waits."""
+
+    run: object
+    ours: object
+    theirs: object
+    step: object
+    transactions: list
+
+    @property
+    def statement(self):
+        return self.run.statement
+
+    @property
+    def transaction(self):
+        return self.run.transaction
+
+    @property
+    def has_waited(self):
+        return self.run.first_step < self.step.number
+
+    @property
+    def only_ours_waits(self):
+        return self.ours in WAITS and self.theirs not in WAITS
+
+    @property
+    def only_theirs_waits(self):
+        return self.theirs in WAITS and self.ours not in WAITS
+
+    def others(self, since):
+        """Return the other transactions that have been open in or after a step."""
+        others = [each for each in self.transactions if each is not self.transaction]
+        return [each for each in others if each.last_step is None or each.last_step >= since]
+
+    def open_statements(self):
+        return [statement for each in self.others(self.step.number) for statement in each.statements]
+
+    def committed_statements(self, since):
+        return [
+            statement for each in self.others(since) if each.has_committed for statement in each.statements
+        ]
+
+
+def _overlap(ours, theirs, effect):
+    """Return whether one of `theirs` has an effect on the keys of one of `ours`."""
+    return any(other.effect & effect and each.overlaps(other) for each in ours for other in theirs)
+
+
+def _may_fork(statement):
+    return statement.effect & Effect.WRITES and statement.size > write_paths.LARGE_ROWS
+
+
+def waits_for_a_fork(difference):
+    """A statement stages over 262,144 rows beside another transaction's fork."""
+    statement = difference.statement
+    is_huge = statement.effect & Effect.WRITES and statement.size > write_paths.BUSY_ROWS
+    return is_huge and difference.only_ours_waits and any(map(_may_fork, difference.open_statements()))
+
+
+def finds_new_rows(difference):
+    """A large write has waited for a row."""
+    if not (difference.has_waited and _may_fork(difference.statement)) or difference.ours in WAITS:
+        return False
+    committed = difference.committed_statements(difference.run.first_step)
+    return _overlap([difference.statement], committed, Effect.INSERTS | Effect.MOVES)
+
+
+def meets_a_waiting_statement(difference):
+    """A statement waits in the middle of its rows."""
+    others = [each for each in difference.step.runs.values() if each is not difference.run]
+    rivals = [each for each in others if each.statement.overlaps(difference.statement)]
+    if difference.has_waited and difference.statement.size > 1:
+        return bool(rivals)
+    return any(each.first_step < difference.step.number and each.statement.size > 1 for each in rivals)
+
+
+def prevents_write_skew(difference):
+    """REPEATABLE READ is SERIALIZABLE, so a transaction fails if a row that it has read has changed."""
+    transaction = difference.transaction
+    if not transaction.is_strict or difference.ours != "40001":
+        return False
+    return _overlap(
+        transaction.statements, difference.committed_statements(transaction.first_step), Effect.WRITES
+    )
+
+
+def stays_aborted(difference):
+    """ROLLBACK TO after a conflict or a deadlock."""
+    return bool({"40001", "40P01"} & set(difference.transaction.errors)) and difference.ours in (
+        "40001",
+        "40P01",
+        "25P02",
+    )
+
+
+def repeats_a_unique_value(difference):
+    """An insert repeats a unique value whose row is being updated."""
+    is_insert = difference.statement.effect & Effect.INSERTS
+    if not (is_insert and difference.ours == "23505" and difference.theirs in WAITS):
+        return False
+    return _overlap([difference.statement], difference.open_statements(), Effect.UPDATES | Effect.MOVES)
+
+
+def waits_before_a_violation(difference):
+    """A write violates a check or a foreign key."""
+    if not (difference.only_ours_waits and difference.theirs == "23503"):
+        return False
+    return _overlap([difference.statement], difference.open_statements(), Effect.WRITES | Effect.LOCKS)
+
+
+def locks_only_new_references(difference):
+    """A transaction updates a referencing row twice."""
+    if not (difference.only_theirs_waits or difference.statement.form == "skip locked"):
+        return False
+    for transaction in [difference.transaction, *difference.others(difference.step.number)]:
+        updates = [each for each in transaction.statements if each.form in ("update child", "adopt child")]
+        near = [each for each in updates if each.overlaps(difference.statement)]
+        if any(_overlap([each], near[:at], Effect.UPDATES) for at, each in enumerate(near)):
+            return True
+    return False
+
+
+def queries_hold_no_table_lock(difference):
+    """DDL waits only for transactions that have written or locked rows, and never blocks queries."""
+    if not difference.only_theirs_waits:
+        return False
+    others = [each.effect for each in difference.open_statements() if each.effect]
+    if difference.statement.effect == Effect.READS:
+        return Effect.ALTERS in others
+    return difference.statement.effect == Effect.ALTERS and set(others) == {Effect.READS}
+
+
+EXCUSES = [
+    waits_for_a_fork,
+    finds_new_rows,
+    meets_a_waiting_statement,
+    prevents_write_skew,
+    stays_aborted,
+    repeats_a_unique_value,
+    waits_before_a_violation,
+    locks_only_new_references,
+    queries_hold_no_table_lock,
+]
+
+
+def excuse(step, transactions):
+    """Return the name of the documented difference that explains a step, if any.
+
+    One explained statement suffices, since its locks or its failure decide the outcomes of the others.
+    """
+    for session, run in step.runs.items():
+        difference = Difference(run, step.ours.get(session), step.theirs.get(session), step, transactions)
+        if difference.ours != difference.theirs:
+            for is_explained in EXCUSES:
+                if is_explained(difference):
+                    return is_explained.__name__
+    return None

@@ -1,0 +1,80 @@
+"""Generate schedules of large writes through the Python API, with sizes around the real thresholds."""
+
+import json
+import random
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from crescando.transactions import write_paths
+from tests.releases.checkouts import COMMITS, TODAY, environment_of
+from tests.releases.write_interpreter import PYTHON_FORMS, SCHEMAS, STATEMENTS
+
+INTERPRETER = Path(__file__).with_name("write_interpreter.py")
+THRESHOLDS = [*[write_paths.LARGE_ROWS] * 6, write_paths.BUFFERED_ROWS, write_paths.REQUEST_ROWS]
+TRANSACTIONS = [
+    None,
+    {},
+    {},
+    {"isolation": "read committed"},
+    {"isolation": "repeatable read"},
+    {"locks": True},
+    {"locks": True},
+    {"locks": True, "isolation": "serializable"},
+]
+
+
+def generate(seed):
+    """Return a program. Each transaction mostly keeps to its own lane of stored keys and of new ones."""
+    rng = random.Random(f"writes {seed}")
+    threshold, n_lanes = rng.choice(THRESHOLDS), rng.choice([2, 2, 3])
+    width = 2 * threshold + 4
+    transactions = rng.choices(TRANSACTIONS, k=n_lanes)
+    if rng.random() < 0.5:
+        transactions = transactions[:1] * n_lanes
+    scripts = []
+    for number in range(n_lanes):
+        script = []
+        for half in range(rng.choice([1, 2])):
+            form = rng.choice([*STATEMENTS, *PYTHON_FORMS])
+            lane = number if rng.random() < 0.9 else rng.randrange(n_lanes)
+            if form.startswith("insert") or (form == "upsert" and rng.random() < 0.5):
+                lane += n_lanes
+            first = lane * width + half * width // 2
+            size = rng.choice([1, threshold - 1, threshold + 1, threshold + 2, threshold + 2])
+            script.append([number, form, first, first + size - 1])
+        scripts.append([*script, [number, "commit"]])
+    order = [number for number, script in enumerate(scripts) for _ in script]
+    rng.shuffle(order)
+    return {
+        "schema": rng.choice(sorted(SCHEMAS)),
+        "n_rows": n_lanes * width,
+        "n_partitions": rng.choice([1, 1, 3]),
+        "has_own_clients": rng.random() < 0.5,
+        "transactions": transactions,
+        "steps": [scripts[number].pop(0) for number in order],
+    }
+
+
+def errors_in(release, program):
+    """Return the errors of the transactions that have not committed. A wrong sum fails the run itself."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = [sys.executable, INTERPRETER, json.dumps(program)]
+        done = subprocess.run(
+            command, cwd=folder, env=environment_of(release), capture_output=True, text=True, timeout=600
+        )
+    assert done.returncode == 0, f"{release}: {done.stderr[-2000:]}"
+    return [each for each in json.loads(done.stdout) if each is not None]
+
+
+def regression(program, releases=tuple(COMMITS), tested=TODAY):
+    """Describe the errors if one of the `releases` commits more transactions than the `tested` one.
+
+    Only their number counts, since either of two conflicting transactions may be the one that fails.
+    """
+    errors = errors_in(tested, program)
+    for release in releases if errors else ():
+        if len(errors_in(release, program)) < len(errors):
+            return f"more transactions commit in {release}: {errors}"
+    return None
