@@ -33,7 +33,7 @@ from crescando.schema import TableSchema
 from crescando.transactions.buffer.blind_updates import BlindUpdates
 from crescando.transactions.buffer.enforcement import Enforcement
 from crescando.transactions.buffer.keyless_locking import KeylessLockingOverlay
-from crescando.transactions.buffer.layout import layout_of
+from crescando.transactions.buffer.layout import Values, layout_of
 from crescando.transactions.buffer.locking_overlay import LockingOverlay
 from crescando.transactions.buffer.lookups import Lookup
 from crescando.transactions.buffer.overlay import KeyedOverlay, KeylessOverlay, Overlay
@@ -161,13 +161,19 @@ class Workspace:
             return False
         return True
 
-    def verify_all_rows(self, table: str, key: ForeignKey | Unique) -> Steps[None]:
+    def verify_all_rows(self, table: str, key: ForeignKey | Unique, *, takes_turn: bool) -> Steps[None]:
         """See `ForkedChange.verify_all_rows`."""
         from crescando.transactions.forks.statement import in_worker
 
-        return in_worker(
-            self, self.catalog()[table], lambda change: change.verify_all_rows(table, key), takes_turn=True
-        )
+        schema = self.catalog()[table]
+        return in_worker(self, schema, lambda x: x.verify_all_rows(table, key), takes_turn=takes_turn)
+
+    def dangling_values(self, table: str, key: ForeignKey) -> Steps[list[Values] | None]:
+        """See `ForkedChange.dangling_values`."""
+        from crescando.transactions.forks.statement import in_worker
+
+        schema = self.catalog()[table]
+        return in_worker(self, schema, lambda x: x.dangling_values(table, key), takes_turn=False)
 
     def take_snapshot(self) -> Steps[None]:
         """Take the first snapshot, or a later one in which all reads so far must have the same results."""

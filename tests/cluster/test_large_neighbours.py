@@ -138,6 +138,52 @@ def test_the_parents_of_inserted_rows_stay_locked(store, pair, pool):
 
 
 @quick_cases(every=2)
+def fill_children(store):
+    fill(store)
+    store.sql("CREATE TABLE c (id BIGINT PRIMARY KEY, t BIGINT REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+
+
+@pytest.mark.parametrize("last", ["added", "missing", "deleted"])
+def test_a_deferred_key_is_verified_beside_a_fork_of_its_parent(store, pair, last):
+    fill_children(store)
+    importing, updating = (each.begin(locks=True) for each in pair)
+    importing.sql("INSERT INTO c SELECT id, id - 2 * (id = 1)::INT FROM odd")
+    updating.sql("UPDATE t SET n = 1 WHERE id % 2 = 0")
+    if last == "missing":
+        with pytest.raises(ConstraintError, match="-1"):
+            importing.commit()
+        updating.commit()
+        return
+    importing.sql("INSERT INTO t VALUES (-1, 0)")
+    if last == "deleted":
+        updating.sql("DELETE FROM t WHERE id = 3")
+    importing.commit()
+    with pytest.raises(ConstraintError) if last == "deleted" else nullcontext():
+        updating.commit()
+    assert one(store, "SELECT count(*) FROM c JOIN t ON t.id = c.t") == (N_ODD,)
+
+
+def test_a_deferred_key_is_verified_after_a_large_write_of_its_parent(store, pair):
+    fill_children(store)
+    importing, updating = (each.begin(locks=True) for each in pair)
+    updating.sql("UPDATE t SET n = 1 WHERE id % 2 = 0")
+    importing.sql("INSERT INTO c SELECT id, id FROM odd")
+    updating.commit()
+    importing.commit()
+    assert one(store, "SELECT count(*) FROM c") == (N_ODD,)
+
+
+def test_key_share_passes_only_updates_of_a_table_without_a_key(store, pair):
+    fill(store, key="")
+    lock = "SELECT n FROM t WHERE id = {} FOR KEY SHARE NOWAIT"
+    with pair[0].begin(locks=True) as large:
+        large.sql(STATEMENTS["update"])
+        assert pair[1].run_transaction(lambda tx: tx.sql(lock.format(1)).rows()) == [(0,)]
+        large.sql("DELETE FROM t WHERE id % 2 = 0")
+        with pytest.raises(LockNotAvailableError):
+            pair[1].run_transaction(lambda tx: tx.sql(lock.format(2)))
+
+
 def test_do_nothing_waits_for_a_written_key_but_not_for_a_locked_row(store, pair, pool):
     fill(store)
     skipping = "INSERT INTO t SELECT id - 20, 5 FROM odd ON CONFLICT DO NOTHING RETURNING id"

@@ -13,8 +13,10 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import numpy as np
 
 import crescando
+from crescando.errors import CrescandoError
 
 TIMEOUT_S = 120
+BATCH_ROWS = 8_000
 STEP_S = 2.0
 SCHEMAS = {
     "keyed": "id BIGINT PRIMARY KEY, code BIGINT, parent BIGINT, n BIGINT",
@@ -57,7 +59,7 @@ class Worker:
             if self.target is None:
                 self.target = self.session if self.options is None else self.session.begin(**self.options)
             self.n_added += self.execute(form, first, last)
-        except crescando.CrescandoError as error:
+        except CrescandoError as error:
             self.error = f"{form}: {type(error).__name__}: {error}"
             if self.options is not None:
                 self.target.rollback()
@@ -85,8 +87,10 @@ def prepare(program):
     store.sql("INSERT INTO parents VALUES (0)")
     store.sql(f"CREATE TABLE item ({SCHEMAS[program['schema']]})")
     store.sql("CREATE TABLE numbers (k BIGINT PRIMARY KEY)")
-    store.table("item").load(rows(np.arange(program["n_rows"]), 0))
-    store.table("numbers").load({"k": np.arange(2 * program["n_rows"])})
+    for start in range(0, program["n_rows"], BATCH_ROWS):
+        ids = np.arange(start, min(start + BATCH_ROWS, program["n_rows"]))
+        store.table("item").insert(rows(ids, 0)).result()
+        store.table("numbers").insert({"k": np.concatenate([ids, ids + program["n_rows"]])}).result()
     return store
 
 

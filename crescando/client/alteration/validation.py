@@ -18,9 +18,10 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.pin import Pinned, bind_read
+from crescando.client.execution.local_rows import Values, hashable
 from crescando.client.execution.merge import merged_groups
 from crescando.client.integrity.checks import BoundCheck, row_condition
-from crescando.client.integrity.key_changes import Hashes
+from crescando.client.integrity.key_changes import Hashes, positions_in
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
 from crescando.engine.expressions.row_hash import hash_rows
@@ -28,6 +29,7 @@ from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
+from crescando.expressions.values.columns import take
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 HASHES_MAX = 1 << 25
@@ -112,6 +114,13 @@ class Rows:
         for page in self._without_nulls(columns, columns, has_hash):
             yield from (_row(page, at) for at in range(len(page[0])))
 
+    def keys_among(self, names: Sequence[str], seed: int, ascending: Hashes) -> Iterator[Values]:
+        """Yield the key of each row that has one of some hashes."""
+        columns = self._columns(names)
+        for hashes, *page in self._without_nulls(columns, [call("hash_row", seed, *columns), *columns]):
+            found = np.flatnonzero(positions_in(ascending, hashes.values.view(np.uint64)) >= 0)
+            yield from map(hashable, zip(*(take(each, found).to_list() for each in page), strict=True))
+
     def _without_nulls(
         self, key: Sequence[Expr], outputs: Sequence[Expr], *conditions: Expr
     ) -> Iterator[tuple[Column, ...]]:
@@ -190,7 +199,22 @@ def _verify_unique(rows: Rows, unique: Unique) -> None:
 
 
 def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> None:
-    seed, n_passes = _seed(rows), referenced.n_passes if referenced else 1
+    seed = _seed(rows)
+    for missing in _dangling_hashes(rows, key, referenced, seed):
+        raise dangling(rows.schema, key, next(rows.keys_with(key.columns, seed, missing[0])))
+
+
+def dangling_values(rows: Rows, key: ForeignKey, referenced: Rows, n_max: int) -> list[Values] | None:
+    """Return the values of a foreign key that no referenced row has, or None if there are over `n_max`."""
+    seed, missing = _seed(rows), np.zeros(0, np.uint64)
+    for each in _dangling_hashes(rows, key, referenced, seed):
+        if len(missing := np.union1d(missing, each)) > n_max:
+            return None
+    return list(set(rows.keys_among(key.columns, seed, missing))) if len(missing) else []
+
+
+def _dangling_hashes(rows: Rows, key: ForeignKey, referenced: Rows | None, seed: int) -> Iterator[Hashes]:
+    n_passes = referenced.n_passes if referenced else 1
     for residue in range(n_passes):
         present = None  # Not read for an empty table.
         for hashes in rows.hashes(key.columns, seed, residue, n_passes):
@@ -203,7 +227,7 @@ def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> N
             wanted = np.sort(hashes)  # Searches in ascending order avoid most cache misses.
             found = present.take(np.searchsorted(present, wanted), mode="clip") if len(present) else ~wanted
             if len(missing := wanted[found != wanted]):
-                raise dangling(rows.schema, key, next(rows.keys_with(key.columns, seed, missing[0])))
+                yield missing
 
 
 def _seed(rows: Rows) -> int:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -43,6 +44,7 @@ from crescando.transactions.buffer.layout import FEW, TableLayout, Values, proje
 from crescando.transactions.buffer.overlay import Mark, Overlay, RowChange
 from crescando.transactions.buffer.probes import probe_of
 from crescando.transactions.buffer.units import units_of
+from crescando.transactions.merging.errors import BusyTableError
 
 T = TypeVar("T")
 
@@ -79,8 +81,11 @@ class Tables(Protocol):
     def await_validation(self, schema: TableSchema) -> Steps[None]:
         """Wait for the pending constraints of one, and end the statement's attempt with an error."""
 
-    def verify_all_rows(self, table: str, key: ForeignKey | Unique) -> Steps[None]:
-        """Verify a deferred key in all rows of one."""
+    def verify_all_rows(self, table: str, key: ForeignKey | Unique, *, takes_turn: bool) -> Steps[None]:
+        """Verify a deferred key in all rows of one. It may raise `BusyTableError` unless it `takes_turn`."""
+
+    def dangling_values(self, table: str, key: ForeignKey) -> Steps[list[Values] | None]:
+        """Return the values that violate a key if buffered writes are ignored; None if there are too many."""
 
     @property
     def forks(self) -> object:
@@ -168,18 +173,29 @@ class Enforcement:
 
     def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> Steps[None]:
         """Execute SET CONSTRAINTS, where None means all. It has no effect if a verification fails."""
+        while True:
+            try:
+                return (yield from self._switch(names, is_deferred))
+            except SchemaChanged:  # The fences of other sessions are new versions.
+                catalog = yield from self._tables.refreshed_catalog()
+                if all(catalog.get(x.layout.schema.name) == x.layout.schema for x in self._marks):
+                    raise
+
+    def _switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> Steps[None]:
         mark, self._marks = self.deferred.mark(), {}
         try:
             for table, key, values in self.deferred.switch(names, is_deferred):
                 are_many = self._tables.forks is not None and len(values) > write_paths.BUSY_ROWS
                 if isinstance(key, ForeignKey):
                     for link in current_keys(self._tables.catalog(), table, key):
-                        if ALL_ROWS in values or (are_many and key.is_valid):
-                            yield from self._tables.verify_all_rows(*link)
+                        if are_many and key.is_valid:
+                            yield from self._tables.verify_all_rows(*link, takes_turn=True)
+                        elif ALL_ROWS in values:
+                            yield from self._verify_staged_references(link, values)
                         else:
                             yield from self._verify_references(link, values, is_late=True)
                 elif ALL_ROWS in values or are_many:
-                    yield from self._tables.verify_all_rows(table, key)
+                    yield from self._tables.verify_all_rows(table, key, takes_turn=True)
                 else:
                     yield from self._verify_deferred_unique(self._table(table), key, list(values))
         except Exception:
@@ -188,6 +204,16 @@ class Enforcement:
         finally:
             for overlay in self._marks:
                 overlay.is_used = True
+
+    def _verify_staged_references(self, link: _Link, values: Mapping[Values, bool]) -> Steps[None]:
+        """Verify a key after a large write, without waiting for a transaction that has forked a table."""
+        with suppress(BusyTableError):
+            return (yield from self._tables.verify_all_rows(*link, takes_turn=False))
+        if (doubtful := (yield from self._tables.dangling_values(*link))) is None:
+            return (yield from self._tables.verify_all_rows(*link, takes_turn=True))
+        listed = {**dict.fromkeys(doubtful, values[ALL_ROWS]), **values}
+        del listed[ALL_ROWS]
+        return (yield from self._verify_references(link, listed, is_late=True))
 
     def _verify_deferred_unique(self, overlay: Overlay, unique: Unique, values: list[Values]) -> Steps[None]:
         """Lock and verify the values that the transaction's rows still have."""

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey, Unique
-from crescando.client.alteration.validation import Rows, verify
+from crescando.client.alteration.validation import Rows, dangling_values, verify
 from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import Catalog
@@ -31,7 +31,9 @@ from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
+from crescando.transactions import write_paths
 from crescando.transactions.buffer.deferral import ALL_ROWS
+from crescando.transactions.buffer.layout import Values
 from crescando.transactions.commit.fences import NOTHING, everything, fence_for, fenced_rows
 from crescando.transactions.drafts.backend import DraftDispatcher, PrivateBackend
 from crescando.transactions.flights import TOO_LATE, without_frames
@@ -107,7 +109,8 @@ class ForkedChange(LargeChange):
         assigned = [each.column for each in write.shape.assignments]
         fences = {write.schema.name: self._reserve(write.schema, assigned, fenced_rows(write))}
         if self.is_serializable:
-            self.forks.retain({write.schema.name: fence_for(write, admits_inserts=False)})
+            selection = replace(write, shape=replace(write.shape, assignments=()))  # The rest is reserved.
+            self.forks.retain({write.schema.name: fence_for(selection, admits_inserts=False)})
         self.forks.protect(fences, is_lasting=False)
 
     def _reserve(self, fork: TableSchema, assigned: Iterable[int], rows: tuple[bytes, bytes] | None) -> Fence:
@@ -225,6 +228,18 @@ class ForkedChange(LargeChange):
         with self.pin(held) as pinned:
             rows = {x: Rows(self, pinned, each, each) for x, each in held.items()}
             verify(rows[name], key, rows.get(key.table) if isinstance(key, ForeignKey) else None)
+
+    def dangling_values(self, name: str, key: ForeignKey) -> list[Values] | None:
+        """Return the values that violate a deferred key in storage, or None if there are too many to list.
+
+        This needs no fence. A transaction that has forked one of the two tables since the large write has
+        had to buffer its own changes of the key, and its commit compares them with this one's fork.
+        """
+        tables = [self.forks.table(name), self.forks.table(key.table)]
+        self.forks.draft.require_created(tables)
+        with self.pin(each.name for each in tables) as pinned:
+            child, parent = (Rows(self, pinned, each, each) for each in tables)
+            return dangling_values(child, key, parent, write_paths.BUSY_ROWS)
 
     # The end.
 

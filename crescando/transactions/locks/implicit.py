@@ -58,6 +58,8 @@ class TableClaims:
         Those of the current statement.
     fork : int or None
         The claimant's current fork of the table.
+    may_have_removed : bool
+        Whether a statement may have deleted rows or changed their unique values.
     """
 
     def __init__(self, session: Dispatcher, table: TableSchema) -> None:
@@ -65,6 +67,7 @@ class TableClaims:
         self.running: Sequence[Claim] = ()
         self.kept: list[_Kept] = []
         self.fork: int | None = None
+        self.may_have_removed = False
 
     def named(self, names: Iterable[Name]) -> Iterable[NamedRows]:
         """Group some names of the table by their keys."""
@@ -80,10 +83,12 @@ class TableClaims:
 
     def _differing(self, named: NamedRows) -> Steps[Strengths]:
         (stored, forked), found = (yield from named.stored_and_current()), {}
+        # Without a primary key, any update gives a row another name.
+        are_updated = named.are_rows and not (self._layout.key_indices or self.may_have_removed)
         for name in named.names:
             before, after = stored.get(name[2], []), forked.get(name[2], [])
             if len(before) != len(after):
-                found[name] = LockStrength.UPDATE
+                found[name] = LockStrength.NO_KEY_UPDATE if are_updated else LockStrength.UPDATE
             elif named.are_rows and not are_same(before, after):
                 found[name] = self._layout.strength_of(before[0], after[0])
         return found
@@ -267,6 +272,7 @@ class LargeLocks:
             self._claims[table].running = ()
         for table, own in sorted(by_table.items()):
             known = yield from self._claims_in(own[0].table)
+            known.may_have_removed |= any(each.strength is LockStrength.UPDATE for each in own)
             if table in self._locks:
                 is_free &= yield from self._locks[table].claim(own)
             else:

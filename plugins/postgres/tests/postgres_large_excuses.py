@@ -7,7 +7,7 @@ only if the statements that would cause them have run on the same keys.
 
 from typing import NamedTuple
 
-from postgres_large_statements import Effect
+from postgres_large_statements import CHILD_FORMS, DDL_FORMS, Effect
 
 from crescando.transactions import write_paths
 
@@ -75,11 +75,38 @@ def waits_for_a_fork(difference):
 
 
 def finds_new_rows(difference):
-    """A large write has waited for a row."""
-    if not (difference.has_waited and _may_fork(difference.statement)) or difference.ours in WAITS:
+    """A MERGE or a large write has waited for a row."""
+    statement = difference.statement
+    reads_again = _may_fork(statement) or statement.form.startswith("merge")
+    if not (difference.has_waited and reads_again) or difference.ours in WAITS:
         return False
     committed = difference.committed_statements(difference.run.first_step)
-    return _overlap([difference.statement], committed, Effect.INSERTS | Effect.MOVES)
+    return _overlap([statement], committed, Effect.INSERTS | Effect.MOVES)
+
+
+def notices_a_change_later(difference):
+    """Above READ COMMITTED, a statement meets a row that has changed since the snapshot."""
+    transaction = difference.transaction
+    if not transaction.is_strict or difference.theirs != "40001":
+        return False
+    committed = difference.committed_statements(transaction.first_step)
+    return _overlap([difference.statement], committed, Effect.WRITES)
+
+
+def waits_for_a_selection(difference):
+    """A write could change which rows a staged statement above READ COMMITTED has selected."""
+    statement, others = difference.statement, difference.others(difference.step.number)
+    statements = difference.transaction.statements if statement == "COMMIT" else [statement]
+    may_select = any(each.effect & (Effect.INSERTS | Effect.DELETES | Effect.MOVES) for each in statements)
+    is_fenced = any(each.is_strict and any(map(_may_fork, each.statements)) for each in others)
+    return difference.only_ours_waits and may_select and is_fenced
+
+
+def ddl_waits_for_a_fork(difference):
+    """A transaction with DDL commits writes to a table that another has forked."""
+    has_ddl = any(each.form in DDL_FORMS for each in difference.transaction.statements)
+    is_forked = any(map(_may_fork, difference.open_statements()))
+    return difference.statement == "COMMIT" and difference.only_ours_waits and has_ddl and is_forked
 
 
 def meets_a_waiting_statement(difference):
@@ -147,9 +174,21 @@ def queries_hold_no_table_lock(difference):
     return difference.statement.effect == Effect.ALTERS and set(others) == {Effect.READS}
 
 
+def ddl_waits_for_locked_rows(difference):
+    """DDL waits for the transactions that have locked rows of the table, also through a foreign key."""
+    if not (difference.only_ours_waits and difference.statement.effect == Effect.ALTERS):
+        return False
+    return any(
+        each.effect == Effect.LOCKS or each.form in CHILD_FORMS for each in difference.open_statements()
+    )
+
+
 EXCUSES = [
     waits_for_a_fork,
+    ddl_waits_for_a_fork,
+    waits_for_a_selection,
     finds_new_rows,
+    notices_a_change_later,
     meets_a_waiting_statement,
     prevents_write_skew,
     stays_aborted,
@@ -157,6 +196,7 @@ EXCUSES = [
     waits_before_a_violation,
     locks_only_new_references,
     queries_hold_no_table_lock,
+    ddl_waits_for_locked_rows,
 ]
 
 

@@ -1,7 +1,7 @@
 """Random schedules of large statements at the real thresholds, compared with PostgreSQL.
 
-``CRESCANDO_SCHEDULES=FIRST:END`` selects the seeds, which are divided among the layouts. ``-s`` shows what
-the schedules have covered.
+``CRESCANDO_SCHEDULES=FIRST:END,...`` selects the seeds, which are divided among the layouts. ``-s`` shows
+what the schedules have covered.
 """
 
 import os
@@ -42,7 +42,8 @@ def both(layout, referee):  # noqa: F811
 @pytest.mark.timeout(scaled(600, 7200))
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_large_schedules_give_the_results_of_postgresql(both, layout):
-    seeds = range(*map(int, os.environ.get("CRESCANDO_SCHEDULES", scaled("0:9", "0:1000")).split(":")))
+    ranges = os.environ.get("CRESCANDO_SCHEDULES", scaled("0:9", "0:1000")).split(",")
+    seeds = [seed for each in ranges for seed in range(*map(int, each.split(":")))]
     counts, failures = Counter(), []
     for seed in seeds:
         if seed % len(LAYOUTS) == list(LAYOUTS).index(layout):
