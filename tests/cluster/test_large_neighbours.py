@@ -275,14 +275,57 @@ def test_a_serializable_write_reserves_only_its_rows(store, statement, is_same_c
     assert total(store) == 2
 
 
-def test_a_serializable_join_keeps_its_selection(store):
+SELECTING = {
+    "lookup": "UPDATE t SET n = odd.step FROM odd WHERE odd.id = t.id",
+    "join": f"{STATEMENTS['join']} AND t.n = 0",
+    "list": "UPDATE t SET n = 10 WHERE id IN (SELECT id FROM odd)",
+    "subquery": "UPDATE t SET n = 10 WHERE id IN (SELECT i * 2 - 3 FROM generate_series(1, 70000) AS s (i))",
+    "remainder": "UPDATE t SET n = 10 WHERE id % 2 <> 0",
+    "returning": "UPDATE t SET n = 10 WHERE id % 2 <> 0 RETURNING id",
+}
+
+
+@pytest.mark.parametrize("name", SELECTING)
+def test_a_serializable_write_keeps_exactly_the_keys_that_it_could_have_selected(store, name):
+    def write_beside(statement):
+        with store.session("other") as other, other.begin() as beside:
+            beside.sql(statement)
+
     fill(store)
-    other = store.session("other")
+    store.sql("CREATE TABLE keyed (id BIGINT PRIMARY KEY, step BIGINT)")
+    store.sql("INSERT INTO keyed SELECT * FROM odd UNION ALL SELECT -1, 10")
+    store.sql("DROP TABLE odd")
+    store.sql("ALTER TABLE keyed RENAME TO odd")
     with store.begin() as tx:
-        tx.sql(f"{STATEMENTS['join']} AND t.n = 0")
-        for statement in ("INSERT INTO t VALUES (-1, 0)", "DELETE FROM odd WHERE id = 1"):
-            with pytest.raises(ConflictError, match="locked by a large write"), other.begin() as stopped:
-                stopped.sql(statement)
+        tx.sql("SAVEPOINT before")
+        assert tx.sql(SELECTING[name]).affected == N_ODD
+        write_beside("INSERT INTO t VALUES (-2, 0)")
+        write_beside("DELETE FROM t WHERE id = 2")
+        for undo in "SAVEPOINT after", "ROLLBACK TO before":
+            tx.sql(undo)
+            for phantom in "INSERT INTO t VALUES (-1, 0)", "UPDATE t SET id = -1 WHERE id = 4":
+                with pytest.raises(ConflictError, match="locked by a large write"):
+                    write_beside(phantom)
+
+
+@pytest.mark.parametrize(("key", "is_selected"), [(3, True), (2 * N_ODD, False)])
+def test_successive_updates_pass_a_selection_only_outside_its_range(store, key, is_selected):
+    fill(store)
+    store.sql(f"UPDATE t SET n = 5 WHERE id = {key}")
+    outcome = pytest.raises(ConflictError) if is_selected else nullcontext()
+    with store.begin() as tx:
+        tx.sql(f"DELETE FROM t WHERE n = 0 AND id <= {N_ODD}")
+        with outcome, store.session("other").begin() as beside:
+            beside.sql(f"UPDATE t SET n = n - 4 WHERE id >= {key} AND n = 5")
+            beside.sql(f"UPDATE t SET n = n - 1 WHERE id >= {key} AND n = 1")
+
+
+def test_a_serializable_join_keeps_its_source(store):
+    fill(store)
+    with store.begin() as tx:
+        tx.sql(STATEMENTS["join"])
+        with pytest.raises(ConflictError, match="large write"), store.session("other").begin() as stopped:
+            stopped.sql("DELETE FROM odd WHERE id = 1")
     assert total(store) == 10 * N_ODD
 
 

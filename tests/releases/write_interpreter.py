@@ -25,17 +25,17 @@ SCHEMAS = {
 }
 
 # Each write adds 1 to the sum of n for every row that it affects, except for a delete, which adds nothing.
-_PROPOSE = "INSERT INTO item SELECT k, k, 0, 1 FROM numbers WHERE k BETWEEN {first} AND {last}"
+_PROPOSE = "INSERT INTO item SELECT k, k, 0, 1 FROM numbers WHERE {numbers}"
 STATEMENTS = {
-    "update": "UPDATE item SET n = n + 1 WHERE id BETWEEN {first} AND {last}",
-    "join": "UPDATE item SET n = n + 1 FROM numbers WHERE id = k AND k BETWEEN {first} AND {last}",
-    "in": "UPDATE item SET n = n + 1 WHERE id IN (SELECT k FROM numbers WHERE k BETWEEN {first} AND {last})",
-    "recode": "UPDATE item SET n = n + 1, code = -1 - code WHERE id BETWEEN {first} AND {last}",
+    "update": "UPDATE item SET n = n + 1 WHERE {items}",
+    "join": "UPDATE item SET n = n + 1 FROM numbers WHERE id = k AND {numbers}",
+    "in": "UPDATE item SET n = n + 1 WHERE id IN (SELECT k FROM numbers WHERE {numbers})",
+    "recode": "UPDATE item SET n = n + 1, code = -1 - code WHERE {items}",
     "upsert": f"{_PROPOSE} ON CONFLICT (id) DO UPDATE SET n = item.n + 1",
     "insert": _PROPOSE,
-    "delete": "DELETE FROM item WHERE n = 0 AND id BETWEEN {first} AND {last}",
-    "read": "SELECT sum(n) FROM item WHERE id BETWEEN {first} AND {last}",
-    "lock": "SELECT id FROM item WHERE id BETWEEN {first} AND {last} FOR UPDATE",
+    "delete": "DELETE FROM item WHERE n = 0 AND {items}",
+    "read": "SELECT sum(n) FROM item WHERE {items}",
+    "lock": "SELECT id FROM item WHERE {items} FOR UPDATE",
 }
 PYTHON_FORMS = ["insert rows", "update by predicate"]
 
@@ -52,30 +52,38 @@ class Worker:
         self.thread, self.target = ThreadPoolExecutor(1), None
         self.error, self.n_added = None, 0
 
-    def step(self, form, first=0, last=0):
+    def step(self, form, *keys):
         if self.error is not None:
             return
         try:
             if self.target is None:
                 self.target = self.session if self.options is None else self.session.begin(**self.options)
-            self.n_added += self.execute(form, first, last)
+            self.n_added += self.execute(form, *keys)
         except CrescandoError as error:
             self.error = f"{form}: {type(error).__name__}: {error}"
             if self.options is not None:
                 self.target.rollback()
                 self.n_added = 0
 
-    def execute(self, form, first, last):
+    def execute(self, form, first=0, last=0, stride=1):
         if form == "commit":
             if self.options is not None:
                 self.target.commit()
             return 0
         if form == "insert rows":
-            return self.target.table("item").insert(rows(np.arange(first, last + 1), 1)).result().affected
+            return (
+                self.target.table("item")
+                .insert(rows(np.arange(first, last + 1, stride), 1))
+                .result()
+                .affected
+            )
+        condition = f"{{0}} BETWEEN {first} AND {last}"
+        if stride > 1:
+            condition += f" AND {{0}} % {stride} = {first % stride}"
+        items, numbers = condition.format("id"), condition.format("k")
         if form == "update by predicate":
-            selected = (crescando.col("id") >= first) & (crescando.col("id") <= last)
-            return self.target.table("item").update({"n": crescando.col("n") + 1}, selected).result().affected
-        result = self.target.sql(STATEMENTS[form].format(first=first, last=last))
+            return self.target.table("item").update({"n": crescando.col("n") + 1}, items).result().affected
+        result = self.target.sql(STATEMENTS[form].format(items=items, numbers=numbers))
         return 0 if form in ("read", "lock", "delete") else result.affected
 
 

@@ -26,10 +26,13 @@ TRANSACTIONS = [
 
 
 def generate(seed):
-    """Return a program. Each transaction mostly keeps to its own lane of stored keys and of new ones."""
+    """Return a program.
+
+    Each transaction mostly keeps to its own *lane* of keys, which may be interleaved.
+    """
     rng = random.Random(f"writes {seed}")
     threshold, n_lanes = rng.choice(THRESHOLDS), rng.choice([2, 2, 3])
-    width = 2 * threshold + 4
+    width, stride = 2 * threshold + 4, rng.choice([1, n_lanes])
     transactions = rng.choices(TRANSACTIONS, k=n_lanes)
     if rng.random() < 0.5:
         transactions = transactions[:1] * n_lanes
@@ -39,11 +42,11 @@ def generate(seed):
         for half in range(rng.choice([1, 2])):
             form = rng.choice([*STATEMENTS, *PYTHON_FORMS])
             lane = number if rng.random() < 0.9 else rng.randrange(n_lanes)
+            first = half * width // 2 * stride + lane * (width if stride == 1 else 1)
             if form.startswith("insert") or (form == "upsert" and rng.random() < 0.5):
-                lane += n_lanes
-            first = lane * width + half * width // 2
+                first += n_lanes * width
             size = rng.choice([1, threshold - 1, threshold + 1, threshold + 2, threshold + 2])
-            script.append([number, form, first, first + size - 1])
+            script.append([number, form, first, first + (size - 1) * stride, stride])
         scripts.append([*script, [number, "commit"]])
     order = [number for number, script in enumerate(scripts) for _ in script]
     rng.shuffle(order)

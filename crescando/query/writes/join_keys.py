@@ -5,6 +5,7 @@ If those are few, the query reads only their rows, so that writers of other rows
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from crescando.client.data.answer import Answer
@@ -76,10 +77,20 @@ class RestrictedQuery:
 
 
 def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _JoinKeys | None:
+    for name, column, keys in joined_values(query, target):
+        limited = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
+        leaves = (leaf for each in evaluated_queries(limited) for leaf in walk.leaves(each.pipeline.source))
+        can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
+        return _JoinKeys(column, target.schema.column(name).type, plan_part(context, limited), can_change)
+    return None
+
+
+def joined_values(query: plan.Query, target: plan.Scan) -> Iterator[tuple[str, Expr, plan.Query]]:
+    """Yield the name and the term of each column that an equijoin restricts, with a query of its values."""
     steps, location = walk.join_steps(query.pipeline.source) or [], query.location
     items = [each.item for each in steps[1:] if not each.is_left]
     if len(items) != 1:
-        return None
+        return
     tests, own = walk.tests_of(query.pipeline.row_filter), set(target.fields)
     rows = walk.filtered(items[0], [each for each in tests if own.isdisjoint(walk.fields([each]))], location)
     pairs = [each.args for each in tests if isinstance(each, Call) and each.op == "="]
@@ -90,9 +101,17 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
         keys = selecting(rows, [other], location)
         used = [*keys.operands, *(x.target for each in walk.children(keys) for x in each.outer)]
         if not own.isdisjoint(used) or not is_deterministic(keys):
-            return None  # The write's own query could find other keys.
-        keys = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
-        leaves = (leaf for each in evaluated_queries(keys) for leaf in walk.leaves(each.pipeline.source))
-        can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
-        return _JoinKeys(column, target.schema.column(field.name).type, plan_part(context, keys), can_change)
-    return None
+            return  # The write's own query could find other keys.
+        yield field.name, column, keys
+
+
+def primary_keys(query: plan.Query, target: plan.Scan) -> plan.Query | None:
+    """Return a query of the values to which an equijoin or an IN subquery restricts the primary key."""
+    found = {name: keys for name, _, keys in joined_values(query, target)}
+    for test in walk.tests_of(query.pipeline.row_filter):
+        match test:
+            case plan.Reference(target=plan.Subquery("IN", keys, [tested])) if not keys.outer:
+                if (field := walk.as_field(tested)) and field in target.fields and is_deterministic(keys):
+                    found[field.name] = keys
+    key = target.schema.declared_key
+    return found.get(key[0]) if len(key) == 1 else None

@@ -113,7 +113,8 @@ class MergeRequests:
         answers: list[Answer] = []
 
         def stored_rows() -> Answer:
-            answers[:] = [answer := self.query.run(run, params)]
+            answer: Answer = self.query.run(run, params)
+            answers[:] = [answer]
             if len(answer) > n_rows_max:  # Its inserts count too.
                 return answer
             positions, width = self._input.positions(answer, Kind.DELETE, Kind.UPDATE), len(self._old_columns)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -12,7 +12,7 @@ from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
-from crescando.client.integrity.key_changes import Columns
+from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
@@ -38,13 +38,15 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import has_effect
 from crescando.query.logical.writes import Change
+from crescando.query.writes.join_keys import primary_keys
 from crescando.query.writes.joined_input import JoinedInput, selecting_columns
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions import write_paths
 from crescando.transactions.commit.fences import fenced_rows
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.locks.selections import KeyTest, selection_by_hashes
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.requests import assigned_values
@@ -266,18 +268,40 @@ def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
     return exceeds_small_path(write.context, rows, run, params)
 
 
+def _selected_keys(write: QueriedWrite, run: StatementRun, merge: Merge, params: Any) -> KeyTest | None:
+    """Read the primary keys to which a join restricts a write, if they are compared as they are stored."""
+    if (query := primary_keys(write.input.query, write.change.target)) is None:
+        return None
+    key, hashes = write.schema.column(write.schema.declared_key[0]), HashBag()
+    has_rules = key.collation or key.is_normalised or key.enum
+    is_plain_string = key.type is DataType.STRING and not has_rules
+    seed = int.from_bytes(run.dispatcher.nonce()[:7])
+    with suppress(ReadFailedError):  # The write has not needed the row that fails.
+        for page in query_pages(run, write.context, query, write.with_coerced(params), merge.check):
+            (kind,) = page.types
+            if not ((key.type.is_integer and kind.is_integer) or (is_plain_string and kind is key.type)):
+                return None
+            if len(page):
+                hashes.add(hashes_of(page._columns, seed))
+        return selection_by_hashes(hashes, seed)
+    return None
+
+
 def run_staged(
     write: QueriedWrite, run: StatementRun, params: Any, *, takes_turn: bool, is_joined: bool = True
 ) -> WriteResult:
     """Run a write as a merge. Outside a transaction, it fences other tables only if it `is_joined`."""
-    fences_sources = is_joined or run.dispatcher.is_transaction
+    is_transaction = run.dispatcher.is_transaction
+    fences_sources = is_joined or is_transaction
 
     def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
-        merged = StagedChange(write.keyed(run, merge.change.backend.catalog()), params)
+        merged = StagedChange(keyed := write.keyed(run, merge.change.backend.catalog()), params)
         n_rows = sum(n for n, _ in merged.stage(run, merge, is_distinct=is_distinct))
         has_partners = write.change.source is not write.change.target
         if has_partners and not is_distinct and merge.target.has_repeats:
             raise _RepeatedRowError
+        if is_transaction and merge.change.is_serializable:
+            merge.selected_keys = _selected_keys(keyed, run, merge, params)
         return n_rows, merged.returned
 
     with large_change(run, write.schema, takes_turn=takes_turn) as change:

@@ -87,16 +87,19 @@ def predicate_of(rows: tuple[bytes, bytes] | None) -> Predicate:
 
 def fenced_rows(statement: Request) -> tuple[bytes, bytes] | None:
     """Return the `Fence.rows` that include those of a statement's predicate, or None for all."""
-    shape, kept, values = Shape(Kind.READ, statement.shape.table, 0), [], dict[int, object]()
-    for term in filter(is_total, conjuncts(statement.shape.where)):
-        used = {each.index: statement.parameters[each.index] for each in parameters_in((term,))}
-        if len(encode_parameters(shape, tuple(used.values()))) <= PREDICATE_BYTES_MAX:
-            kept.append(term)
-            values |= used
-    if not kept:
+    if not (kept := [x for x in conjuncts(statement.shape.where) if fits_fence(x, statement.parameters)]):
         return None
+    values = {each.index: statement.parameters[each.index] for each in parameters_in(tuple(kept))}
     parameters = tuple(map(values.get, range(max(values, default=-1) + 1)))
-    return Shape(Kind.READ, shape.table, 0, conjunction(kept)).encode(), encode_parameters(shape, parameters)
+    shape = Shape(Kind.READ, statement.shape.table, 0, conjunction(kept))
+    return shape.encode(), encode_parameters(Shape(Kind.READ, shape.table, 0), parameters)
+
+
+def fits_fence(condition: Term, parameters: Sequence[object]) -> bool:
+    """Return whether `Fence.rows` can include a condition."""
+    used = {each.index: parameters[each.index] for each in parameters_in((condition,))}
+    encoded = encode_parameters(Shape(Kind.READ, 0, 0), tuple(used.values()))
+    return is_total(condition) and len(encoded) <= PREDICATE_BYTES_MAX
 
 
 def fence_guards(
@@ -106,17 +109,19 @@ def fence_guards(
     if not any(crosses(each.shape, fence) for each in writes):
         return []
     (where, parameters), guards = predicate_of(fence.rows), []
+    reassigned = {each.column for write in writes[1:] for each in write.shape.assignments}
+    if where is not None and not fence.admits_inserts and not reassigned.isdisjoint(columns_of(where)):
+        # A guard cannot see the effect of an earlier write.
+        where = _ignoring(where, reassigned.union(each.column for each in writes[0].shape.assignments))
     if where is None:
         return None
-    for index, write in enumerate(writes):
+    for write in writes:
         stored: Request | None = write
         assigned = {each.column: each.term for each in write.shape.assignments}
         if write.shape.columns:
             if not fence.admits_inserts and _may_supply(layout, write, where, parameters):
                 return None
             stored = written_keys(layout, write, seed) if write.shape.kind is Kind.UPSERT else None
-        elif index and not fence.admits_inserts and not columns_of(where).isdisjoint(assigned):
-            return None  # A guard cannot see the effect of an earlier write.
         if stored is not None and (crosses(write.shape, fence) or not fence.admits_inserts):
             before = shifted(where, len(stored.parameters))
             # A row that begins to match is like an inserted one.
@@ -126,6 +131,16 @@ def fence_guards(
             tests = [*conjuncts(stored.shape.where), fenced]
             guards.append(Guard(layout, conjunction(tests), (*stored.parameters, *parameters), stored.ranges))
     return guards
+
+
+def _ignoring(where: Term, columns: set[int]) -> Term | None:
+    """Return a weaker predicate that does not use some columns; None if that is true of all rows."""
+    if isinstance(where, Apply) and where.op in ("and", "or"):
+        kept = [each for each in (_ignoring(arg, columns) for arg in where.args) if each is not None]
+        if where.op == "and":
+            return conjunction(kept)
+        return condition("or", *kept) if len(kept) == len(where.args) else None
+    return where if columns.isdisjoint(columns_of(where)) else None
 
 
 def _may_supply(layout: TableLayout, write: Request, where: Term, parameters: Values) -> bool:

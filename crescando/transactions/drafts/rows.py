@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable
 from dataclasses import replace as with_fields
 
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import WORD
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
@@ -15,7 +16,7 @@ from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.buffer.layout import coalesced, layout_of
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.buffer.reads import RecordedRead, digest_of
-from crescando.transactions.commit.certification import check_size
+from crescando.transactions.commit.certification import check_size, current_tables
 from crescando.transactions.commit.ending import Ending
 from crescando.transactions.drafts.catalog import PrivateCatalog
 from crescando.transactions.sender import Sender
@@ -119,10 +120,22 @@ class BufferedRows:
         for start in range(0, len(reads), FLUSHED_MAX):
             part = reads[start : start + FLUSHED_MAX]
             for read, sent in zip(part, self._sender.send([each.check for each in part]), strict=True):
-                yield sent
-                has_failed = isinstance(sent.exception(), ReadFailedError | SchemaChanged)
-                if has_failed or digest_of(sent.result()) != (read.digest or 0) & WORD:
+                if (yield from self._digest(read.check, sent)) != (read.digest or 0) & WORD:
                     raise ConflictError(CONFLICT_MESSAGE)
+
+    def _digest(self, check: Request, sent: Pending) -> Steps[int | None]:
+        """Return the result of a check, or None if it fails. Another session's fence is a new version."""
+        yield sent
+        while isinstance(sent.exception(), SchemaChanged):
+            yield self._sender.home.backend.refresh_catalog()
+            (table,) = current_tables(self._sender, [check])
+            if (snapshot := self._sender.snapshot) is not None:
+                table = snapshot.schemas.get(table.name, table)
+            if (table.id, table.version) == (check.shape.table, check.shape.schema_version):
+                return None
+            (sent,) = self._sender.send([check := bound_to(check, table)])
+            yield sent
+        return None if isinstance(sent.exception(), ReadFailedError) else digest_of(sent.result())
 
     def fits_one_commit(self, name: str) -> bool:
         """Return whether the `flush` of a table would apply all its writes or none."""

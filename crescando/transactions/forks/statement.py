@@ -41,6 +41,7 @@ from crescando.transactions.forks.owner import Owner
 from crescando.transactions.forks.tables import ForkedTables
 from crescando.transactions.locks.claims import RowClaim
 from crescando.transactions.locks.load_locks import LoadLocks
+from crescando.transactions.locks.selections import KeyTest, selection_by_predicate
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange
 from crescando.transactions.versions import has_same_definition
@@ -110,7 +111,8 @@ class ForkedChange(LargeChange):
         fences = {write.schema.name: self._reserve(write.schema, assigned, fenced_rows(write))}
         if self.is_serializable:
             selection = replace(write, shape=replace(write.shape, assignments=()))  # The rest is reserved.
-            self.forks.retain({write.schema.name: fence_for(selection, admits_inserts=False)})
+            fence = fence_for(selection, admits_inserts=False)
+            self.forks.retain_selection(write.schema.name, fence, selection_by_predicate(write))
         self.forks.protect(fences, is_lasting=False)
 
     def _reserve(self, fork: TableSchema, assigned: Iterable[int], rows: tuple[bytes, bytes] | None) -> Fence:
@@ -162,11 +164,12 @@ class ForkedChange(LargeChange):
         if not self._has_rows:  # It is about to wait for transactions that must be able to commit.
             forks.narrow()
 
-    def on_claimed(self, footprint: Footprint) -> None:
+    def on_claimed(self, footprint: Footprint, keys: KeyTest | None) -> None:
         """See `LargeChange.on_claimed`."""
         self._has_rows = True
         if self.is_serializable:
-            self.forks.retain(footprint.serializable_fences())
+            self.forks.retain(footprint.source_fences())
+            self.forks.retain_selection(footprint.target, footprint.selection_fence(), keys)
 
     def begin_load(self, table: TableSchema) -> TableSchema:
         """Return the fork for a load through `dispatcher`."""

@@ -34,6 +34,7 @@ from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.locks.implicit import LargeLocks
+from crescando.transactions.locks.selections import KeyTest
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.versions import bound_to, has_same_definition
 
@@ -64,6 +65,8 @@ class ForkedTables:
         """The fences of the current statement."""
         self._reserved: dict[int, dict[int, Fence]] = {}
         """By table and by fork, the parts of `Fence.reserved`."""
+        self._selections: dict[int, list[KeyTest]] = {}
+        """By table, the further keys that `Fence.reserved` stands for."""
         self._session, table = work.home.unordered, LockTable.of(work.home)
         with table.mutex:
             table.fence_holders.add(self)
@@ -155,6 +158,14 @@ class ForkedTables:
         parts = self._reserved.setdefault(fork.shared_id, {})
         parts[fork.id] = united([parts.get(fork.id, NOTHING), fence])
 
+    def retain_selection(self, name: str, fence: Fence, keys: KeyTest | None) -> None:
+        """Like `retain`, for the rows that a statement selects. Writers of other `keys` can pass."""
+        if keys is None or (fork := self.table(name)).origin < 0:
+            self.retain({name: fence})
+        else:
+            self._selections.setdefault(fork.shared_id, []).append(keys)
+            self.reserve(fork, fence)
+
     def narrow(self) -> None:
         """Lift the fences of the current statement."""
         self._passing = {}
@@ -180,7 +191,9 @@ class ForkedTables:
 
     def has_written(self, table: int, names: Sequence[Name]) -> Steps[bool]:
         """See `FenceHolder.has_written`."""
-        return self.locks.has_written(table, names)
+        keys = [name[2] for name in names]
+        is_selected = any(test(keys) for test in self._selections.get(table, ()))
+        return is_selected or (yield from self.locks.has_written(table, names))
 
     def await_statement(self) -> Steps[bool]:
         """See `FenceHolder.await_statement`."""
@@ -253,6 +266,8 @@ class ForkedTables:
             self.leave_snapshot()
         if work.mode.is_read_committed:
             return {}
+        for key in self._selections.keys() & fenced:  # Only a table with a fork has a reserved part.
+            self._lasting[key] = united([self._lasting.get(key, NOTHING), *self._reserved[key].values()])
         self._retire(
             [
                 x

@@ -147,7 +147,7 @@ class ValueClaim:
             return []
         values = [name[2] for name in named.names]
         hashed = [tuple([each[at] for at in self.order]) if self.order else each for each in values]
-        is_claimed = _are_among(self.hashes, self.seed, hashed)
+        is_claimed = are_among(self.hashes, self.seed, hashed)
         return [name for name, is_in in zip(named.names, is_claimed, strict=True) if is_in]
 
     def select(self, named: NamedRows) -> Steps[list[Name]]:
@@ -211,7 +211,7 @@ class RowClaim:
         """Return the claim on the rows whose `columns`, which may be the row key, have some hashes."""
         layout = TableLayout(table if set(columns) <= set(table.column_names) else with_row_key(table))
         project, ascending = projector(layout, layout.indices_of(columns)), hashes.ascending()
-        return cls(table, strength, layout, lambda row: _are_among(ascending, seed, [project(row)])[0])
+        return cls(table, strength, layout, lambda row: are_among(ascending, seed, [project(row)])[0])
 
     def select(self, named: NamedRows) -> Steps[list[Name]]:
         """Return the names that it locks."""
@@ -240,7 +240,8 @@ def claim_on_rows(table: TableSchema, strength: LockStrength, hashes: HashBag, s
     return RowClaim.of_hashes(table, identifying_key(with_row_key(table)), strength, hashes, seed)
 
 
-def _are_among(ascending: Hashes, seed: int, rows: Sequence[Values]) -> list[bool]:
+def are_among(ascending: Hashes, seed: int, rows: Sequence[Values]) -> list[bool]:
+    """Return for each row whether it has one of some hashes."""
     hashes = [each & WORD for each in hash_each(seed, list(map(with_nulls, rows)))]
     found: list[bool] = (positions_in(ascending, np.array(hashes, np.uint64)) >= 0).tolist()
     return found

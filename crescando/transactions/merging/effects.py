@@ -11,6 +11,7 @@ from crescando.client.integrity.checks import row_condition
 from crescando.client.integrity.key_changes import columns_of
 from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.schema import Fence, TableSchema
+from crescando.transactions.commit.fences import everything
 from crescando.transactions.merging.errors import UnmergeableError
 
 WRITING_ACTIONS = frozenset({"cascade", "set null", "set default"})
@@ -179,14 +180,15 @@ class Footprint:
             fences[name] = Fence(tuple(x.id for x in table.columns if x.name in names), is_only_parent, rows)
         return fences
 
-    def serializable_fences(self) -> dict[str, Fence]:
-        """Return what must stay unchanged until a serializable transaction ends, besides its own rows.
+    def selection_fence(self) -> Fence:
+        """Return what must stay unchanged in the target until a serializable transaction ends.
 
         Keys need no fence, because other writers verify theirs in its forks too.
         """
         own, table = self.effects[self.target], self.catalog[self.target]
         selecting = tuple(each.id for each in table.columns if each.name in own.selecting)
-        fences = {self.target: Fence(selecting, not own.has_phantoms, own.rows, is_lasting=True)}
-        for name in self._sources:
-            fences[name] = Fence(tuple(each.id for each in self.catalog[name].columns), is_lasting=True)
-        return fences
+        return Fence(selecting, not own.has_phantoms, own.rows, is_lasting=True)
+
+    def source_fences(self) -> dict[str, Fence]:
+        """Like `selection_fence`, for the other tables that the statement reads."""
+        return {name: everything(self.catalog[name]) for name in self._sources}

@@ -55,6 +55,7 @@ from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.commit.certification import position_of
 from crescando.transactions.locks.claims import Claim
 from crescando.transactions.locks.implicit import LargeLocks, StatementLocks
+from crescando.transactions.locks.selections import KeyTest
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.merging.cascades import run_actions
 from crescando.transactions.merging.changes import TableChanges
@@ -134,7 +135,7 @@ class LargeChange(SchemaChange):
         with self.locking([replace(catalog[x], pending=(), fence=y) for x, y in fences.items()]) as fenced:
             yield fenced
 
-    def on_claimed(self, footprint: Footprint) -> None:
+    def on_claimed(self, footprint: Footprint, keys: KeyTest | None) -> None:
         """Record that no other transaction holds a row of the merge, which therefore stages no more."""
 
     def block(self, steps: Steps[T]) -> T:
@@ -194,6 +195,8 @@ class Merge:
         """The ids of the identity columns in which the statement has supplied values."""
         self.further_claims: Collection[Claim] = ()
         """Those on rows that the statement locks without changing them."""
+        self.selected_keys: KeyTest | None = None
+        """Limits the rows of the target on which the statement depends."""
         self.check = partial(change.keep_alive, area)
 
     @cached_property
@@ -343,7 +346,7 @@ def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[
                 result = stage(merge)
                 merge.run_actions()
                 if change.block(change.locks.claim(merge.claims())):
-                    change.on_claimed(footprint)
+                    change.on_claimed(footprint, merge.selected_keys)
                     merge.verify()
                     results.append((merge.commit(), result))
                     return

@@ -27,6 +27,7 @@ from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.commit.fences import fenced_rows
+from crescando.transactions.locks.selections import selection_by_predicate
 from crescando.transactions.merging.changes import rejection
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.errors import UnmergeableError
@@ -44,7 +45,7 @@ def merge_request(change: LargeChange, write: Request) -> WriteOutcome:
     effects.selecting = _names(table, () if shape.where is None else columns_of(shape.where))
 
     def stage(merge: Merge) -> Count:
-        n_rows, returned = 0, list[list[Column]]()
+        n_rows, returned, merge.selected_keys = 0, list[list[Column]](), selection_by_predicate(write)
         needed = [*(each.term for each in shape.assignments), *(each.column for each in shape.returning)]
         names = _names(table, frozenset[int]().union(*map(columns_of, needed))).union(
             merge.target.old_columns
