@@ -280,6 +280,7 @@ SELECTING = {
     "join": f"{STATEMENTS['join']} AND t.n = 0",
     "list": "UPDATE t SET n = 10 WHERE id IN (SELECT id FROM odd)",
     "subquery": "UPDATE t SET n = 10 WHERE id IN (SELECT i * 2 - 3 FROM generate_series(1, 70000) AS s (i))",
+    "merge": STATEMENTS["merge"],
     "remainder": "UPDATE t SET n = 10 WHERE id % 2 <> 0",
     "returning": "UPDATE t SET n = 10 WHERE id % 2 <> 0 RETURNING id",
 }
@@ -318,6 +319,15 @@ def test_successive_updates_pass_a_selection_only_outside_its_range(store, key, 
         with outcome, store.session("other").begin() as beside:
             beside.sql(f"UPDATE t SET n = n - 4 WHERE id >= {key} AND n = 5")
             beside.sql(f"UPDATE t SET n = n - 1 WHERE id >= {key} AND n = 1")
+
+
+def test_a_transaction_continues_after_the_large_write_of_another_client(store):
+    fill(store)
+    with store.session("other").begin() as tx:
+        tx.sql("UPDATE t SET n = 1 WHERE id = 2")
+        store.run_transaction(lambda large: large.sql(STATEMENTS["update"]))
+        tx.table("t").insert([(-key, 1) for key in range(100)]).result()
+    assert total(store) == 10 * N_ODD + 101
 
 
 def test_a_serializable_join_keeps_its_source(store):

@@ -18,7 +18,7 @@ OWN_ROWS = {
     "n_partitions": 1,
     "has_own_clients": False,
     "transactions": [{}, {}],
-    "steps": [[0, "update", 0, 19_999], [1, "update", 20_000, 39_999], [0, "commit"], [1, "commit"]],
+    "steps": [[0, "join", 0, 39_998, 2], [1, "join", 1, 39_999, 2], [1, "commit"], [0, "commit"]],
 }
 
 

@@ -82,7 +82,7 @@ class Worker:
             condition += f" AND {{0}} % {stride} = {first % stride}"
         items, numbers = condition.format("id"), condition.format("k")
         if form == "update by predicate":
-            return self.target.table("item").update({"n": crescando.col("n") + 1}, items).result().affected
+            return self.target.table("item").update(items, {"n": crescando.col("n") + 1}).result().affected
         result = self.target.sql(STATEMENTS[form].format(items=items, numbers=numbers))
         return 0 if form in ("read", "lock", "delete") else result.affected
 

@@ -46,7 +46,7 @@ from crescando.sql.information_schema import is_system_table
 from crescando.transactions import write_paths
 from crescando.transactions.commit.fences import fenced_rows
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.selections import KeyTest, selection_by_hashes
+from crescando.transactions.locks.selections import selection_by_hashes
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.transactions.merging.requests import assigned_values
@@ -268,31 +268,35 @@ def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
     return exceeds_small_path(write.context, rows, run, params)
 
 
-def _selected_keys(write: QueriedWrite, run: StatementRun, merge: Merge, params: Any) -> KeyTest | None:
-    """Read the primary keys to which a join restricts a write, if they are compared as they are stored."""
-    if (query := primary_keys(write.input.query, write.change.target)) is None:
-        return None
-    key, hashes = write.schema.column(write.schema.declared_key[0]), HashBag()
-    has_rules = key.collation or key.is_normalised or key.enum
-    is_plain_string = key.type is DataType.STRING and not has_rules
+def record_selection(
+    merge: Merge,
+    run: StatementRun,
+    context: PlanContext,
+    rows: plan.Query,
+    target: plan.Scan,
+    values: ParamValues,
+) -> None:
+    """Read the primary keys to which a query restricts a write, if the transaction must protect them."""
+    if not merge.change.retains_selection or (query := primary_keys(rows, target)) is None:
+        return
+    key, hashes = target.schema.column(target.schema.declared_key[0]), HashBag()
+    is_plain_string = key.type is DataType.STRING and not (key.collation or key.is_normalised or key.enum)
     seed = int.from_bytes(run.dispatcher.nonce()[:7])
     with suppress(ReadFailedError):  # The write has not needed the row that fails.
-        for page in query_pages(run, write.context, query, write.with_coerced(params), merge.check):
+        for page in query_pages(run, context, query, values, merge.check):
             (kind,) = page.types
             if not ((key.type.is_integer and kind.is_integer) or (is_plain_string and kind is key.type)):
-                return None
+                return  # Equal values could have different hashes.
             if len(page):
                 hashes.add(hashes_of(page._columns, seed))
-        return selection_by_hashes(hashes, seed)
-    return None
+        merge.selected_keys = selection_by_hashes(hashes, seed)
 
 
 def run_staged(
     write: QueriedWrite, run: StatementRun, params: Any, *, takes_turn: bool, is_joined: bool = True
 ) -> WriteResult:
     """Run a write as a merge. Outside a transaction, it fences other tables only if it `is_joined`."""
-    is_transaction = run.dispatcher.is_transaction
-    fences_sources = is_joined or is_transaction
+    fences_sources = is_joined or run.dispatcher.is_transaction
 
     def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
         merged = StagedChange(keyed := write.keyed(run, merge.change.backend.catalog()), params)
@@ -300,8 +304,9 @@ def run_staged(
         has_partners = write.change.source is not write.change.target
         if has_partners and not is_distinct and merge.target.has_repeats:
             raise _RepeatedRowError
-        if is_transaction and merge.change.is_serializable:
-            merge.selected_keys = _selected_keys(keyed, run, merge, params)
+        record_selection(
+            merge, run, keyed.context, keyed.input.query, keyed.change.target, keyed.with_coerced(params)
+        )
         return n_rows, merged.returned
 
     with large_change(run, write.schema, takes_turn=takes_turn) as change:

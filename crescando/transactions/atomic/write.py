@@ -603,7 +603,7 @@ class AtomicWrite:
                 )
             self._direct = self.commit = None  # A transaction waits, with lock_timeout.
         request = self._direct
-        if request is None and self.is_large and self._has_pending_rules:
+        if request is None and self.is_large and self._has_pending_rules and not self._fenced:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
         if request is None or self._needs_validation():
             return (yield from self._by_route(is_large=request is None and self.is_large))

@@ -666,7 +666,13 @@ class KeyedOverlay(Overlay):
                 keys += [key for key, _ in rows]
             elif not _reads_several(request, named := layout.named_keys(request)[0] or ()):
                 keys += named
-        keys = [key for key in dict.fromkeys(keys) if key not in self._base and key not in self._lookups]
+        lookups, version = self._lookups, layout.schema.version
+        keys = [
+            key
+            for key in dict.fromkeys(keys)
+            if key not in self._base
+            if key not in lookups or lookups[key].request.shape.schema_version != version
+        ]
         if len(keys) > FEW:
             self._lookups.update(dict.fromkeys(keys, self._start_lookup(keys)))
             return

@@ -48,7 +48,7 @@ from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.buffer.reads import TRIES, RecordedRead, digest_of
 from crescando.transactions.commit.passage import Passage, passage_for, steps_of
 from crescando.transactions.sender import Sender
-from crescando.transactions.versions import is_equivalent
+from crescando.transactions.versions import bound_to, is_equivalent
 from crescando.types import Position
 
 STEP_BYTES = 256
@@ -274,6 +274,12 @@ def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> l
             )
         found[new.id] = new
     return list(found.values())
+
+
+def for_current_version(sender: Sender, read: Request) -> Steps[Request]:
+    """Return a read for its table's latest version, which may have a fence; see `current_tables`."""
+    yield sender.home.backend.refresh_catalog()
+    return bound_to(read, *current_tables(sender, [read]))
 
 
 def for_versions(commit: Request, tables: Iterable[TableSchema]) -> Request:

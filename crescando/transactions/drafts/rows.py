@@ -16,7 +16,7 @@ from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.buffer.layout import coalesced, layout_of
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.buffer.reads import RecordedRead, digest_of
-from crescando.transactions.commit.certification import check_size, current_tables
+from crescando.transactions.commit.certification import check_size, for_current_version
 from crescando.transactions.commit.ending import Ending
 from crescando.transactions.drafts.catalog import PrivateCatalog
 from crescando.transactions.sender import Sender
@@ -127,13 +127,12 @@ class BufferedRows:
         """Return the result of a check, or None if it fails. Another session's fence is a new version."""
         yield sent
         while isinstance(sent.exception(), SchemaChanged):
-            yield self._sender.home.backend.refresh_catalog()
-            (table,) = current_tables(self._sender, [check])
-            if (snapshot := self._sender.snapshot) is not None:
-                table = snapshot.schemas.get(table.name, table)
-            if (table.id, table.version) == (check.shape.table, check.shape.schema_version):
+            current = yield from for_current_version(self._sender, check)
+            if (snapshot := self._sender.snapshot) is not None and (table := current.schema) is not None:
+                current = bound_to(check, snapshot.schemas.get(table.name, table))
+            if current is check:
                 return None
-            (sent,) = self._sender.send([check := bound_to(check, table)])
+            (sent,) = self._sender.send([check := current])
             yield sent
         return None if isinstance(sent.exception(), ReadFailedError) else digest_of(sent.result())
 

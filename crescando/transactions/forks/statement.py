@@ -75,7 +75,7 @@ class ForkedChange(LargeChange):
         super().__init__(
             DraftDispatcher(work.home, self, backend), table, timeout_s, check, takes_turn=takes_turn
         )
-        self.is_serializable = not work.mode.is_read_committed
+        self.is_serializable = self.retains_selection = not work.mode.is_read_committed
 
     def _catalog(self) -> Catalog:
         """Return the private catalog with the hidden tables, among which are those of staged rows."""
@@ -140,6 +140,9 @@ class ForkedChange(LargeChange):
     def locking_tables(self, footprint: Footprint) -> Iterator[None]:
         """See `LargeChange.locking_tables`. The transaction keeps them, and forks those that it writes."""
         forks, names = self.forks, footprint.fences()
+        for table in map(forks.table, names):  # Before its own fences make its plan outdated.
+            if table.locked_by and table.shared_id not in forks.draft.catalog.stored:
+                forks.await_holder(table)
         forks.leave_snapshot()
         for name in names:
             mode = LockMode.ROW_EXCLUSIVE if name in footprint.effects else LockMode.LOCKED_ROWS

@@ -22,6 +22,7 @@ from crescando.transactions.buffer.layout import Name, Values, layout_of
 from crescando.transactions.buffer.locking_overlay import LockingOverlay
 from crescando.transactions.buffer.overlay import Overlay, are_same
 from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit.certification import for_current_version
 from crescando.transactions.locks.table_locks import LockMode
 from crescando.transactions.workspace import Workspace
 
@@ -150,8 +151,19 @@ def _require_unchanged(
     request = layout.read(*predicate)
     (outcome,) = yield from ReadSet.run_unrecorded(work.sender, [request])
     before = {layout.identity_of(row): row for row in physical_rows(outcome)}
-    now = {layout.identity_of(row): row for row in (yield from work.rounds.read(request))}
+    now = {layout.identity_of(row): row for row in (yield from _current_rows(work, request))}
     if before.keys() != now.keys() or (
         strength is not LockStrength.KEY_SHARE and not are_same([*before.values()], [*map(now.get, before)])
     ):
         raise ConflictError("a locked row has changed since the transaction's snapshot; run it again")
+
+
+def _current_rows(work: Workspace, read: Request) -> Steps[list[Values]]:
+    """Read outside the snapshot, where other sessions' fences may have given the table a later version."""
+    while True:
+        try:
+            return (yield from work.rounds.read(read))
+        except SchemaChanged:
+            if (current := (yield from for_current_version(work.sender, read))) is read:
+                raise
+            read = current

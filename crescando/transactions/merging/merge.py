@@ -84,6 +84,8 @@ class LargeChange(SchemaChange):
     """
 
     validates_existing_rows = False
+    retains_selection = False
+    """Whether the rows that it selects must stay the same after the statement."""
 
     def __init__(
         self,

@@ -87,7 +87,7 @@ def finds_new_rows(difference):
 def notices_a_change_later(difference):
     """Above READ COMMITTED, a statement meets a row that has changed since the snapshot."""
     transaction = difference.transaction
-    if not transaction.is_strict or difference.theirs != "40001":
+    if not transaction.is_strict or difference.theirs not in ("40001", "23505", "23503"):
         return False
     committed = difference.committed_statements(transaction.first_step)
     return _overlap([difference.statement], committed, Effect.WRITES)
@@ -174,13 +174,18 @@ def queries_hold_no_table_lock(difference):
     return difference.statement.effect == Effect.ALTERS and set(others) == {Effect.READS}
 
 
-def ddl_waits_for_locked_rows(difference):
-    """DDL waits for the transactions that have locked rows of the table, also through a foreign key."""
-    if not (difference.only_ours_waits and difference.statement.effect == Effect.ALTERS):
+def ddl_conflicts_with_row_locks(difference):
+    """DDL and the transactions that lock rows of its table, also for a foreign key, wait for each other."""
+
+    def locks(statement):
+        return statement.effect == Effect.LOCKS or statement.form in CHILD_FORMS
+
+    if not difference.only_ours_waits:
         return False
-    return any(
-        each.effect == Effect.LOCKS or each.form in CHILD_FORMS for each in difference.open_statements()
-    )
+    if difference.statement.effect == Effect.ALTERS:
+        return any(map(locks, difference.open_statements()))
+    own = difference.transaction.statements if difference.statement == "COMMIT" else [difference.statement]
+    return any(map(locks, own)) and any(each.effect == Effect.ALTERS for each in difference.open_statements())
 
 
 EXCUSES = [
@@ -196,7 +201,7 @@ EXCUSES = [
     waits_before_a_violation,
     locks_only_new_references,
     queries_hold_no_table_lock,
-    ddl_waits_for_locked_rows,
+    ddl_conflicts_with_row_locks,
 ]
 
 

@@ -15,7 +15,9 @@ from postgres_schedules import PostgresSessions, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
-from tests.scale import scaled
+from crescando.locking.modes import LockStrength
+from crescando.transactions.locks.implicit import ClaimedLocks
+from tests.scale import full_only, scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_thresholds]
 
@@ -54,3 +56,34 @@ def test_large_schedules_give_the_results_of_postgresql(both, layout):
                 failures.append(seed)
     print(dict(sorted(counts.items())))
     assert not failures
+
+
+RARE_SCHEDULES = {
+    "a deferred key after a fence of its parent": ("two servers", 16),
+    "a deferred key beside a fork of its parent": ("one server", 114),
+    "a new reference to a forked parent": ("one server", 336),
+    "a commit beside a serializable MERGE": ("two servers", 256),
+    "a locking clause on a snapshot after a fence": ("one server", 264),
+    "a large RETURNING beside a fork": ("two servers", 388),
+}
+
+
+@pytest.mark.parametrize(("layout", "seed"), RARE_SCHEDULES.values(), ids=RARE_SCHEDULES)
+def test_rare_schedules(both, seed):
+    assert LargeSchedule(*both, seed).run()["equal throughout"]
+
+
+@full_only
+@pytest.mark.parametrize("covers", [True, False], ids=["every row", "no row"])
+def test_the_comparison_finds_claims_on_the_wrong_rows(both, monkeypatch, covers):
+    def wrong_rows(self, names, *, with_running):
+        yield from ()
+        return dict.fromkeys(names if covers else (), LockStrength.UPDATE)
+
+    def run():
+        for seed in range(100):
+            LargeSchedule(*both, seed).run()
+
+    monkeypatch.setattr(ClaimedLocks, "_covered", wrong_rows)
+    with pytest.raises(ScheduleError, match=r"^seed \d+: differen"):
+        run()
