@@ -285,7 +285,6 @@ class StatementRunner:
     def _stage(
         self, parts: list[list[Request]], sources: Sequence[Rebindable], *, takes_turn: bool
     ) -> Steps[list[Any]]:
-        from crescando.transactions.forks.statement import in_worker
         from crescando.transactions.forks.writes import write_large
 
         work, table = self._work, parts[0][0].schema
@@ -296,7 +295,7 @@ class StatementRunner:
             write_large, parts=parts, skips_duplicates=getattr(sources[0], "skips_duplicates", False)
         )
         try:
-            return (yield from in_worker(work, table, write, takes_turn=takes_turn))
+            return (yield from work.staged(table, write, takes_turn=takes_turn))
         except TableChangedError:
             raise SchemaChanged from None
 
@@ -481,11 +480,10 @@ class StatementRunner:
 
         def attempt(choice: Choice) -> Steps[list[Any]]:
             if choice.route is Route.STAGED:
-                from crescando.transactions.forks.statement import in_worker
                 from crescando.transactions.forks.writes import truncate_large
 
-                yield from in_worker(
-                    self._work, tables[0], partial(truncate_large, tables=tables), takes_turn=True
+                yield from self._work.staged(
+                    tables[0], partial(truncate_large, tables=tables), takes_turn=True
                 )
                 return [None]
             self._sender.rows_max = None if choice.is_last else choice.rows_max

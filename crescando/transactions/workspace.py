@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec import structs
 
@@ -50,7 +50,10 @@ from crescando.transactions.versions import carry_over, is_equivalent
 
 if TYPE_CHECKING:
     from crescando.transactions.drafts.draft import Draft
+    from crescando.transactions.forks.statement import ForkedChange
     from crescando.transactions.forks.tables import ForkedTables
+
+T = TypeVar("T")
 
 
 class Workspace:
@@ -148,13 +151,19 @@ class Workspace:
         """See `ForkedTables.redirected`."""
         return request if self.forks is None else self.forks.redirected(request)
 
-    def spill(self, overlays: Sequence[Overlay], *, takes_turn: bool) -> Steps[bool]:
-        """Move the writes of some tables to forks; return False if they must stay in the client."""
+    def staged(
+        self, table: TableSchema, action: Callable[[ForkedChange], T], *, takes_turn: bool
+    ) -> Steps[T]:
+        """See `forks.statement.in_worker`. Small transactions do not import that package."""
         from crescando.transactions.forks.statement import in_worker
 
+        return in_worker(self, table, action, takes_turn=takes_turn)
+
+    def spill(self, overlays: Sequence[Overlay], *, takes_turn: bool) -> Steps[bool]:
+        """Move the writes of some tables to forks; return False if they must stay in the client."""
         tables = [each.layout.schema for each in overlays]
         try:
-            yield from in_worker(self, tables[0], lambda change: change.forked(tables), takes_turn=takes_turn)
+            yield from self.staged(tables[0], lambda change: change.forked(tables), takes_turn=takes_turn)
         except UnmergeableError:
             for each in overlays:
                 each.spill_rows = 2 * each.spill_rows + 1
@@ -163,17 +172,13 @@ class Workspace:
 
     def verify_all_rows(self, table: str, key: ForeignKey | Unique, *, takes_turn: bool) -> Steps[None]:
         """See `ForkedChange.verify_all_rows`."""
-        from crescando.transactions.forks.statement import in_worker
-
-        schema = self.catalog()[table]
-        return in_worker(self, schema, lambda x: x.verify_all_rows(table, key), takes_turn=takes_turn)
+        return self.staged(
+            self.catalog()[table], lambda x: x.verify_all_rows(table, key), takes_turn=takes_turn
+        )
 
     def dangling_values(self, table: str, key: ForeignKey) -> Steps[list[Values] | None]:
         """See `ForkedChange.dangling_values`."""
-        from crescando.transactions.forks.statement import in_worker
-
-        schema = self.catalog()[table]
-        return in_worker(self, schema, lambda x: x.dangling_values(table, key), takes_turn=False)
+        return self.staged(self.catalog()[table], lambda x: x.dangling_values(table, key), takes_turn=False)
 
     def take_snapshot(self) -> Steps[None]:
         """Take the first snapshot, or a later one in which all reads so far must have the same results."""

@@ -7,9 +7,9 @@ import tracemalloc
 import pytest
 
 import crescando
-from crescando.client.execution.locks import locked
 from crescando.errors import ClosedError, ConflictError, ReadCancelledError, ReadOnlyError
 from crescando.query.execute.joins import scheduler
+from tests.client.execution.table_locks import locked
 
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 ADD = "UPDATE accounts SET euro = euro + ? WHERE id = ?"

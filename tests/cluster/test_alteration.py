@@ -17,7 +17,6 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import alter_table, drop_tables
 from crescando.client.bulk import part_reader
 from crescando.client.bulk.part_reader import PartReader
-from crescando.client.execution.locks import locked
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
@@ -35,6 +34,7 @@ from crescando.routing.catalog import Catalog
 from crescando.routing.control import CreateTable, DropTable, Redefine
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
+from tests.client.execution.table_locks import locked
 from tests.scale import full_only, scaled
 from tests.tiny_pages import tiny_pages
 

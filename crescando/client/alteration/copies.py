@@ -118,15 +118,16 @@ def begin_insertion(
     *,
     write: LoadWriteName = "insert",
     rule: LoadRuleName = "fail",
+    lease_s: float = LEASE_S,
 ) -> tuple[Load, StagedPart]:
     """Begin a load with one part, which by default fails on a duplicate key."""
     job = NAMELESS + dispatcher.nonce().hex()
     begin, names = make_begin(
-        table, job=job, epoch=None, write=write, rule=rule, columns=columns, lease_s=LEASE_S
+        table, job=job, epoch=None, write=write, rule=rule, columns=columns, lease_s=lease_s
     )
     load, _ = wait(result_steps(dispatcher.backend.begin_load(begin)), timeout_s, what="the start of a load")
     ticket = LoadTicket(
-        load, table.name, table.id, table.version, job, begin.epoch, write, rule, names, LEASE_S
+        load, table.name, table.id, table.version, job, begin.epoch, write, rule, names, lease_s
     )
     return Load(dispatcher, ticket, table), StagedPart(dispatcher, ticket, table, 0, 0)
 

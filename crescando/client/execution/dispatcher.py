@@ -131,9 +131,6 @@ class PrivateTables(Protocol):
     def lock(self, tables: Iterable[TableSchema]) -> dict[str, TableSchema]:
         """Lock these versions until the transaction ends, or raise a refusal that `is_contention`."""
 
-    def unlock(self) -> None:
-        """Release what `lock` has taken only for one statement."""
-
     def require_stored(self, name: str) -> None:
         """If a locked table has buffered writes, store them and raise a refusal that `is_contention`."""
 

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.promise import Promise, Waitable
-from crescando.client.futures.waiting import Steps, block, checked_timeout, wait
+from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
@@ -32,7 +32,6 @@ from crescando.errors import (
     OUTDATED,
     ClosedError,
     CrescandoError,
-    DeadlineError,
     RefusedError,
     UnknownTableError,
     is_contention,
@@ -272,7 +271,6 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
 def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Steps[None]:
     """Release a lock, unless it has ended already or belongs to a transaction. This raises no error."""
     if dispatcher.draft is not None:
-        dispatcher.draft.unlock()
         return
     versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog().values()}
     is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())
@@ -288,19 +286,3 @@ def holding(dispatcher: Dispatcher, schemas: Locked) -> Iterator[Locked]:
     finally:
         with suppress(CrescandoError):
             wait(unlock_steps(dispatcher, schemas), UNLOCK_TIMEOUT_S, what="the release of a lock")
-
-
-@contextmanager
-def locked(dispatcher: Dispatcher, names: Iterable[str], timeout_s: float | None) -> Iterator[Locked]:
-    """Lock tables for a ``with`` block, which receives their schemas as locked. Reads continue."""
-    names, seconds = tuple(names), checked_timeout(timeout_s, dispatcher.timeout_s)
-    dispatcher.home.order.drain(seconds)
-    with closing(lock_steps(dispatcher, names)) as steps:
-        try:
-            schemas = wait(steps, seconds, what="the request for a lock")
-        except DeadlineError:
-            error = DeadlineError(f"could not lock {', '.join(map(repr, names))} within {seconds:g} s; retry")
-            error.applied = "no"
-            raise error from None
-    with holding(dispatcher, schemas):
-        yield schemas

@@ -282,12 +282,10 @@ class WritePlan(RequestPlan):
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
             if may_starve and is_starved(home, self.schema.id, start_s, next(n_conflicts)):
                 raise StarvedError("other writes keep changing the rows that it reads")
-            catalog = dispatcher.catalog()
-            plan = self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
             run.dispatcher = dispatcher
             try:
                 with dispatcher.writing():
-                    result = execute(plan)
+                    result = execute(self.current(run))
             finally:
                 run.dispatcher = home
             run.check()
@@ -356,8 +354,8 @@ class WritePlan(RequestPlan):
         return self.subqueries.explain(run, params) if self.subqueries else []
 
 
-class _AtomicSource(msgspec.Struct):
-    """The `Rebindable` of an all-or-nothing statement."""
+class PlanSource(msgspec.Struct):
+    """The base of a `Rebindable` that differs from a plan only in its `rebind`."""
 
     plan: WritePlan
 
@@ -372,6 +370,10 @@ class _AtomicSource(msgspec.Struct):
     @property
     def checks_skipped_rows(self) -> bool:
         return self.plan.checks_skipped_rows
+
+
+class _AtomicSource(PlanSource):
+    """The `Rebindable` of an all-or-nothing statement."""
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
         return msgspec.structs.replace(self.plan.rebind(inputs, catalog)[0], is_atomic=True), None

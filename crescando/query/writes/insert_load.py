@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from crescando.client.bulk.load import Load
-from crescando.client.bulk.staged_part import StagedPart
-from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
+from crescando.client.alteration.copies import begin_insertion
+from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.outcome import WriteResult
 from crescando.errors import (
@@ -27,7 +26,6 @@ from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.locks.load_locks import LoadLocks
 from crescando.transactions.merging.errors import UnmergeableError
-from crescando.types import NAMELESS
 
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
@@ -91,26 +89,14 @@ class InsertLoad:
     def _load(
         self, locks: LoadLocks, schema: TableSchema, before_commit: Callable[[], None] = lambda: None
     ) -> WriteResult:
-        run, dispatcher, write, rule = self.run, locks.dispatcher, self.write, self.rule
-        job = f"{NAMELESS}sql-{dispatcher.nonce().hex()}"
-        begin, names = make_begin(
-            schema, job=job, epoch=None, write=write, rule=rule, columns=self.columns, lease_s=LEASE_S
-        )
-        number, _ = run.wait(dispatcher.backend.begin_load(begin))
-        ticket = LoadTicket(
-            number,
-            schema.name,
-            schema.id,
-            schema.version,
-            job,
-            begin.epoch,
-            write,
-            rule,
-            names,
-            LEASE_S,
-            False,
-        )
-        with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
+        run, write, rule = self.run, self.write, self.rule
+        try:
+            load, part = begin_insertion(
+                locks.dispatcher, schema, self.columns, run.left_s, write=write, rule=rule, lease_s=LEASE_S
+            )
+        except DeadlineError:
+            raise run.expired() from None
+        with load, part:
             locks.watch(part)
 
             def while_reading() -> None:

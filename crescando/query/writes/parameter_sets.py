@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import WriteHandle
 from crescando.errors import CrescandoError, DeadlineError, TableChangedError
 from crescando.query.execute.running import StatementRun
-from crescando.query.writes.base import WritePlan
+from crescando.query.writes.base import PlanSource, WritePlan
 from crescando.query.writes.insert import InsertPlan
-from crescando.schema import TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.write_paths import LargeWriteError
@@ -63,24 +61,10 @@ def _write(run: StatementRun, plan: WritePlan, sets: Sequence[Any]) -> int:
     return handle.result(run.left_s).affected
 
 
-@dataclass(frozen=True, slots=True)
-class _BatchSource:
+class _BatchSource(PlanSource):
     """The `Rebindable` of `_write`, whose requests cannot be rebound one by one."""
 
-    plan: WritePlan
     may_be_divided = True
-
-    @property
-    def skips_duplicates(self) -> bool:
-        return self.plan.skips_duplicates
-
-    @property
-    def checks_skipped_rows(self) -> bool:
-        return self.plan.checks_skipped_rows
-
-    @property
-    def schemas(self) -> Sequence[TableSchema]:
-        return self.plan.schemas
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         # `Executor._retrying` plans the statement again.

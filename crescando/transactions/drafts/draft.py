@@ -251,9 +251,6 @@ class Draft:
             self._update(Definitions({each.id: each for each in wanted}))
         return True
 
-    def unlock(self) -> None:
-        """Do nothing: its locks last until the transaction ends."""
-
     # Fences.
 
     def fenced_ids(self) -> tuple[int, ...]:

@@ -210,9 +210,6 @@ class ForkedChange(LargeChange):
         forks.draft.require_created(map(forks.table, fences))
         return {name: self._catalog()[name] for name in fences}
 
-    def unlock(self) -> None:
-        """Do nothing: the fences last until the statement ends."""
-
     def require_stored(self, name: str) -> None:
         """Do nothing: fenced tables have no buffered writes."""
 

@@ -23,7 +23,7 @@ from crescando import LoadTicket, PartReceipt
 from crescando.certificates import Authority
 from crescando.client.bulk import stored_rows, validation
 from crescando.client.bulk.load import Load
-from crescando.client.execution.locks import lock_steps, locked
+from crescando.client.execution.locks import lock_steps
 from crescando.client.futures.waiting import wait
 from crescando.errors import (
     ConflictError,
@@ -37,6 +37,7 @@ from crescando.errors import (
 )
 from crescando.types import AT_COMMIT
 from tests.branches import large_loads
+from tests.client.execution.table_locks import locked
 from tests.scale import full_only, quick_cover, scaled
 
 JOBS = (f"job {n}" for n in count())

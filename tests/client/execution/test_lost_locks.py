@@ -5,8 +5,9 @@ from contextlib import ExitStack
 import pytest
 
 import crescando
-from crescando.client.execution.locks import locked, release
+from crescando.client.execution.locks import release
 from crescando.errors import DeadlineError
+from tests.client.execution.table_locks import locked
 
 
 def test_a_rewrite_does_not_fill_the_copy_of_another(monkeypatch):

@@ -6,11 +6,11 @@ import weakref
 import pytest
 
 import crescando
-from crescando.client.execution.locks import locked
 from crescando.errors import ClosedError, ConflictError, ConstraintError, ReadCancelledError
 from crescando.transactions.atomic.write import AtomicWrite
 from crescando.transactions.buffer.layout import FEW
 from crescando.transactions.commit import certification as commit
+from tests.client.execution.table_locks import locked
 
 N_ROWS = 2 * FEW
 

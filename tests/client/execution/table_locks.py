@@ -1,0 +1,14 @@
+"""Hold tables as a schema change does."""
+
+from contextlib import contextmanager
+
+from crescando.client.execution.locks import holding, lock_steps
+from crescando.client.futures.waiting import wait
+
+
+@contextmanager
+def locked(dispatcher, names, timeout_s):
+    """Lock tables for a ``with`` block, which receives their schemas as locked."""
+    dispatcher.home.order.drain(seconds := timeout_s or dispatcher.timeout_s)
+    with holding(dispatcher, wait(lock_steps(dispatcher, names), seconds, what="the lock")) as schemas:
+        yield schemas
