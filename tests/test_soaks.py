@@ -12,7 +12,7 @@ def test_commands_name_modules_paths_and_worlds_that_exist():
     commands = " ".join(each.command for each in SOAKS.values())
     modules = re.findall(r" -m (\S+)", commands)
     paths = re.findall(r" tests/(\S+)", commands)
-    worlds = re.findall(r"--world (\w+)", commands)
+    worlds = re.findall(r"--world ([\w-]+)", commands)
 
     assert all([modules, paths, worlds])
     assert all(map(find_spec, modules))

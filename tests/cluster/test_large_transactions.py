@@ -470,7 +470,7 @@ def test_a_commit_flushes_many_buffered_writes_to_the_fork(store):
 
 def test_a_fence_with_too_many_predicates_covers_all_rows(store, pool, monkeypatch):
     monkeypatch.setattr(fences, "UNION_BYTES_MAX", 10)
-    other, outside = store.session("other"), "UPDATE t SET n = n + 1 WHERE id = 0"
+    other, outside = store.session("other"), "UPDATE t SET n = n + 1, kind = 2 WHERE id = 0"
     with store.begin() as tx:
         tx.sql(ODD)
         other.sql(outside)

@@ -6,7 +6,7 @@ import random
 import time
 from collections import Counter
 from decimal import Decimal
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import duckdb
 import numpy as np
@@ -37,6 +37,8 @@ from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
 from crescando.transactions import write_paths
 from crescando.transactions.buffer import overlay
+from crescando.transactions.forks.statement import ForkedChange
+from crescando.transactions.merging.errors import UnmergeableError
 from tests.tiny_pages import tiny_pages
 
 N, PAGE = 3_000, 100
@@ -366,6 +368,7 @@ def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeyp
         assert len(connection.cursor().execute(update).fetchall()) == len(ROWS)
     monkeypatch.setattr(write_paths, "CHANGED_MAX", len(ROWS) - 1)
     monkeypatch.setattr(overlay.Overlay, "_rows_of", None)
+    monkeypatch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
     with dbapi.connect(embedded) as connection, pytest.raises(dbapi.OperationalError, match="at most"):
         connection.cursor().execute(update)
 

@@ -290,10 +290,6 @@ class ServerSessions(Sessions):
         self._store = servers[0].store
         self._tables = [LockTable.of(each.store._dispatcher) for each in servers]
 
-    @property
-    def has_forks(self):
-        return any(each.implicit for each in self._tables)
-
     def _waits(self):
         return [wait for table in self._tables for wait in table.all_waits()]
 
@@ -595,9 +591,6 @@ class Schedule:
             return "a deadlock aborts the whole transaction"
         if self._meets_recheck(step):
             return "PostgreSQL locks the parent when a transaction updates a child twice"
-        is_load = isinstance(step.statement, Bulk) and len(step.statement.tags) > write_paths.REQUEST_ROWS
-        if is_load and self._ours.has_forks and step.ours.get(step.number) in _WAITS:
-            return "a bulk load waits for a transaction that has forked one of its tables"
         if len(step.waiting) > 1:
             return "order of several waiters"
         is_end = step.statement in ("COMMIT", "ROLLBACK")
