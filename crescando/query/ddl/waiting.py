@@ -7,7 +7,9 @@ from contextlib import closing, contextmanager
 from functools import partial
 
 from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
+from crescando.client.futures.waiting import Steps
 from crescando.query.execute.running import StatementRun, verified
+from crescando.schema import TableSchema
 from crescando.sql.bound import Bound
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -26,11 +28,19 @@ def running_ddl(run: StatementRun, parsed: Parsed) -> Iterator[None]:
     if not isinstance(parsed.source, Bound) and dispatcher.draft is None:
         yield
     elif isinstance(dispatcher, TransactionDispatcher):
-        with dispatcher.defining(), ddl_waits(DdlWaits(run.check, dispatcher.table_locks.await_writable)):
+        for_table = partial(_await_in_queue, dispatcher.table_locks)
+        with dispatcher.defining(), ddl_waits(DdlWaits(run.check, for_table)):
             yield
     else:
         with closing(TableLocks(dispatcher.home, None)) as locks, _outside_transaction(run, parsed, locks):
             yield
+
+
+def _await_in_queue(locks: TableLocks, table: TableSchema) -> Steps[None]:
+    """Wait for a table's lock in the catalog. Behind a large transaction, later writers wait for the DDL."""
+    if table.fence is not None and table.fence.is_lasting:
+        yield from locks.acquire(table, LockMode.SHARE_ROW_EXCLUSIVE)
+    yield from locks.await_writable(table)
 
 
 @contextmanager

@@ -94,12 +94,26 @@ def notices_a_change_later(difference):
 
 
 def waits_for_a_selection(difference):
-    """A write could change which rows a staged statement above READ COMMITTED has selected."""
+    """A write meets the rows that a staged statement above READ COMMITTED has selected, or could add some."""
     statement, others = difference.statement, difference.others(difference.step.number)
     statements = difference.transaction.statements if statement == "COMMIT" else [statement]
     may_select = any(each.effect & (Effect.INSERTS | Effect.DELETES | Effect.MOVES) for each in statements)
-    is_fenced = any(each.is_strict and any(map(_may_fork, each.statements)) for each in others)
-    return difference.only_ours_waits and may_select and is_fenced
+    staged = [x for each in others if each.is_strict for x in each.statements if _may_fork(x)]
+    is_affected = may_select or _overlap(statements, staged, Effect.WRITES)
+    return difference.only_ours_waits and bool(staged) and is_affected
+
+
+def frees_a_removed_key(difference):
+    """A large transaction has inserted a key, and has removed it again."""
+    if not (difference.only_theirs_waits and difference.statement.effect & (Effect.INSERTS | Effect.MOVES)):
+        return False
+    for other in difference.others(difference.step.number):
+        near = [each for each in other.statements if each.overlaps(difference.statement)]
+        for at, each in enumerate(near):
+            removes = _may_fork(each) and each.effect & (Effect.DELETES | Effect.MOVES)
+            if removes and _overlap([each], near[:at], Effect.INSERTS | Effect.MOVES):
+                return True
+    return False
 
 
 def ddl_waits_for_a_fork(difference):
@@ -146,8 +160,8 @@ def repeats_a_unique_value(difference):
 
 
 def waits_before_a_violation(difference):
-    """A write violates a check or a foreign key."""
-    if not (difference.only_ours_waits and difference.theirs == "23503"):
+    """A write violates a constraint."""
+    if not (difference.only_ours_waits and difference.theirs in ("23503", "23505")):
         return False
     return _overlap([difference.statement], difference.open_statements(), Effect.WRITES | Effect.LOCKS)
 
@@ -168,7 +182,7 @@ def queries_hold_no_table_lock(difference):
     """DDL waits only for transactions that have written or locked rows, and never blocks queries."""
     if not difference.only_theirs_waits:
         return False
-    others = [each.effect for each in difference.open_statements() if each.effect]
+    others = [x.effect for x in difference.open_statements() if x.effect and x.form not in CHILD_FORMS]
     if difference.statement.effect == Effect.READS:
         return Effect.ALTERS in others
     return difference.statement.effect == Effect.ALTERS and set(others) == {Effect.READS}
@@ -192,6 +206,7 @@ EXCUSES = [
     waits_for_a_fork,
     ddl_waits_for_a_fork,
     waits_for_a_selection,
+    frees_a_removed_key,
     finds_new_rows,
     notices_a_change_later,
     meets_a_waiting_statement,

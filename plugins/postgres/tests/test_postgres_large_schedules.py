@@ -64,6 +64,7 @@ RARE_SCHEDULES = {
     "a new reference to a forked parent": ("one server", 336),
     "a commit beside a serializable MERGE": ("two servers", 256),
     "a locking clause on a snapshot after a fence": ("one server", 264),
+    "a write behind DDL that waits for a fork": ("two servers and three partitions", 500),
     "a large RETURNING beside a fork": ("two servers", 388),
 }
 
