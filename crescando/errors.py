@@ -524,6 +524,9 @@ class DeadlockError(ConflictError):
 
     sqlstate = "40P01"
 
+    _cycle: tuple[Any, ...] = ()
+    """The `locking.queues.Activity` of each waiter, beginning with this one."""
+
 
 class LockNotAvailableError(StatementError):
     """A row lock was not granted in time, or at once with NOWAIT. The transaction can continue."""

@@ -17,6 +17,7 @@ from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRe
 from crescando.protocol.pins import PinCommand, PinResponse
 from crescando.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.roles.client.tracking.records import Completion
+from crescando.routing.tables import TableConfig
 from crescando.types import KeyRange, ProcessId
 
 
@@ -38,6 +39,13 @@ class OutOfBandRequests(CatalogRequests):
     def responding_storages(self) -> list[ProcessId]:
         """Return the storage processes that are connected and not silent."""
         return [each for each in tuple(self.core.reachable) if not self.is_silent(each)]
+
+    def has_lost_table(self) -> bool:
+        """Return whether a table that a routing plug-in has placed has no responding replica."""
+        config, responding = self.core.config_cache.config, set(self.responding_storages())
+        if not isinstance(config, TableConfig):
+            return False
+        return any(responding.isdisjoint(each.owners) for each in config.replica_sets())
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process a request about a pinned snapshot."""

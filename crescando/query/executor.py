@@ -32,7 +32,7 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
-from crescando.client.locks.deadlocks import RUNNING
+from crescando.client.locks.deadlocks import RUNNING, with_statement
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
 from crescando.engine.statement.row_errors import LargeResultError
@@ -910,7 +910,8 @@ class Executor:
         if plan.is_write and not run.may_write:
             refuse_non_query()
         if plan.is_write and not plan.is_immediate:
-            return run_procedure(partial(guard.run, self._run_plan, run, params, plan), run.abandon)
+            procedure = partial(guard.run, self._run_plan, run, params, plan)
+            return run_procedure(with_statement(procedure), run.abandon)
         try:
             return guard.run(self._run_plan, run, params, plan.capped or plan)
         except LargeResultError:

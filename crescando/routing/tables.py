@@ -334,9 +334,10 @@ class TableConfig:
             if isinstance(table.write, str):
                 return table.write
             if self.replicas(schema.id) != self.replicas(known[0].id):
+                first, other = (self.catalog.visible(each).name for each in (known[0], schema))
                 return (
                     f"{self.plugin} does not support transactions over tables on different nodes; "
-                    f"store {known[0].name!r} and {schema.name!r} on the same nodes"
+                    f"store {first!r} and {other!r} on the same nodes"
                 )
         return ""
 

@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable
-from crescando.errors import ConflictError, ConstraintError, LockNotAvailableError
+from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
 from crescando.transactions import write_paths
 from crescando.transactions.merging.merge import Merge
 from tests.cluster.test_large_writes import eventually
@@ -197,6 +197,29 @@ def test_do_nothing_waits_for_a_written_key_but_not_for_a_locked_row(store, pair
 
 
 @quick_cases(every=2)
+@each_statement
+def test_a_deadlock_names_a_large_statement(store, pair, pool, statement):
+    fill(store)
+    large, small = (each.begin(locks=True) for each in pair)
+    large.sql("UPDATE t SET n = 1 WHERE id = 2")
+    small.sql("UPDATE t SET n = 1 WHERE id = 1")
+    calls = [pool.submit(large.sql, statement), pool.submit(small.sql, "UPDATE t SET n = 2 WHERE id = 2")]
+    [error] = filter(None, [each.exception(30) for each in calls])
+    large.rollback()
+    small.rollback()
+    assert isinstance(error, DeadlockError)
+    assert f"[{statement}]" in str(error)
+
+
+def test_a_reference_to_an_uncommitted_parent_fails_without_a_wait(store, pair):
+    store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY)")
+    store.sql("CREATE TABLE c (t BIGINT REFERENCES t)")
+    with pair[0].begin(locks=True) as large:
+        large.sql(f"INSERT INTO t SELECT * FROM generate_series(1, {N_ODD})")
+        with pytest.raises(ConstraintError), pair[1].begin(locks=True) as small:
+            small.sql("INSERT INTO c VALUES (1)")
+
+
 def test_a_prepared_write_passes_a_fork_with_other_rows(store, pair):
     n_rows = 2 * write_paths.BUSY_ROWS
     store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
@@ -281,6 +304,7 @@ SELECTING = {
     "list": "UPDATE t SET n = 10 WHERE id IN (SELECT id FROM odd)",
     "subquery": "UPDATE t SET n = 10 WHERE id IN (SELECT i * 2 - 3 FROM generate_series(1, 70000) AS s (i))",
     "merge": STATEMENTS["merge"],
+    "exists": "UPDATE t SET n = 10 WHERE EXISTS (SELECT 1 FROM odd WHERE odd.id = t.id AND step > t.n)",
     "remainder": "UPDATE t SET n = 10 WHERE id % 2 <> 0",
     "returning": "UPDATE t SET n = 10 WHERE id % 2 <> 0 RETURNING id",
 }
@@ -301,8 +325,11 @@ def test_a_serializable_write_keeps_exactly_the_keys_that_it_could_have_selected
         tx.sql("SAVEPOINT before")
         assert tx.sql(SELECTING[name]).affected == N_ODD
         write_beside("INSERT INTO t VALUES (-2, 0)")
+        tx.sql("SAVEPOINT after")
+        tx.sql(STATEMENTS["update"])
+        tx.sql("ROLLBACK TO after")
         write_beside("DELETE FROM t WHERE id = 2")
-        for undo in "SAVEPOINT after", "ROLLBACK TO before":
+        for undo in "ROLLBACK TO after", "ROLLBACK TO before":
             tx.sql(undo)
             for phantom in "INSERT INTO t VALUES (-1, 0)", "UPDATE t SET id = -1 WHERE id = 4":
                 with pytest.raises(ConflictError, match="locked by a large write"):
@@ -328,6 +355,22 @@ def test_a_transaction_continues_after_the_large_write_of_another_client(store):
         store.run_transaction(lambda large: large.sql(STATEMENTS["update"]))
         tx.table("t").insert([(-key, 1) for key in range(100)]).result()
     assert total(store) == 10 * N_ODD + 101
+
+
+@pytest.mark.parametrize("key", ["DATE '2000-01-01' + {}", "md5(({})::text)::uuid", "'k' || {}"])
+def test_a_serializable_join_keeps_the_values_of_one_column_of_its_key(key):
+    with crescando.open(dialect="postgres") as store:
+        keys = f"SELECT 0 AS part, {key.format('i')} AS id, 0 AS n FROM generate_series"
+        store.sql(f"CREATE TABLE t AS {keys}(1, {N_ODD}) AS s (i)")
+        store.sql("ALTER TABLE t ADD PRIMARY KEY (id, part)")
+        store.sql(f"CREATE TABLE source AS {keys}(0, {N_ODD}) AS s (i)")
+        other, insert = store.session("other"), f"INSERT INTO t VALUES (0, {key}, 0)"
+        with store.begin() as tx:
+            tx.sql("UPDATE t SET n = t.n + 1 FROM source WHERE source.id = t.id")
+            with other.begin() as passing:
+                passing.sql(insert.format(N_ODD + 1))
+            with pytest.raises(ConflictError, match="large write"), other.begin() as stopped:
+                stopped.sql(insert.format(0))
 
 
 def test_a_serializable_join_keeps_its_source(store):

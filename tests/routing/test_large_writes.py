@@ -15,6 +15,7 @@ from crescando.spec import ClusterSpec, SuperTiming
 from crescando.transactions.drafts.catalog import serving_name, storage_for
 from crescando.transactions.write_paths import LARGE_ROWS
 from crescando.types import HIDDEN
+from tests.nodes.clusters import until
 from tests.routing.test_tables import CLIENT, S1, S3, after
 
 N = LARGE_ROWS + 2_000
@@ -154,6 +155,24 @@ def test_a_fork_outlasts_changes_of_nodes_and_its_commit_a_crash(tmp_path):
     for name, total in ("open", 0), ("committed", 4 * N):
         with opened(tmp_path / name) as store:
             assert_totals(store, (N, total))
+
+
+def test_large_writes_continue_without_the_last_replica_of_another_table():
+    with opened() as store:
+        fill(store).cluster.kill("s3")
+        until(store._dispatcher.backend.has_lost_table, "the loss of s3")
+        store.run_transaction(lambda tx: tx.sql("UPDATE t SET v = v + 1"))
+        store.sql("UPDATE t SET id = -id")
+        assert store.sql("SELECT max(id), sum(v) FROM t").rows() == [(-1, N)]
+
+
+def test_a_refusal_names_the_table_of_a_fork(store):
+    def write_both(tx):
+        tx.sql(ADD)
+        tx.sql("DELETE FROM src WHERE id = 1")
+
+    with pytest.raises(CrescandoError, match="store 'src' and 't' on the same nodes"):
+        store.run_transaction(write_both)
 
 
 def test_storage_refuses_hidden_tables_that_a_config_has_misplaced(store, monkeypatch):

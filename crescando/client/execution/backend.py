@@ -415,6 +415,10 @@ class Backend(Protocol):
         """Return the storage processes that are connected and not silent."""
         ...
 
+    def has_lost_table(self) -> bool:
+        """Return whether a table that a routing plug-in has placed has no responding replica."""
+        ...
+
     def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
         """Send ``make_message(request_number)`` to a process, out of band; the result is its reply."""
         ...

@@ -73,7 +73,9 @@ class SizeEstimate:
 
 
 def can_fork(backend: Backend, tables: Sequence[int]) -> Steps[bool]:
-    """Return whether the storage processes have an engine that can fork some tables, and merge rows."""
+    """Return whether the storage processes can now fork some tables, and merge rows into them."""
+    if backend.has_lost_table():  # The change of the catalog would wait for its last replica.
+        return False
     asked = SizeEstimate(backend, Request(MergeShape(Kind.UPDATE, tables[0], 0), (), (FULL_RING,)))
     yield asked.done
     return asked.is_large_everywhere

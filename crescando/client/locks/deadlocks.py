@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from crescando.errors import DeadlockError
 from crescando.locking.queues import Activity
+
+T = TypeVar("T")
 
 
 class _Running(threading.local):
@@ -17,13 +20,21 @@ RUNNING = _Running()
 """The SQL statement that this thread is executing, if any."""
 
 
-class DescribedDeadlockError(DeadlockError):
-    """A deadlock with its `cycle`, which begins with the victim. A server shows each role only its part."""
+def with_statement(function: Callable[[], T]) -> Callable[[], T]:
+    """Make a function keep the `RUNNING` statement when it runs in a worker thread."""
+    statement = RUNNING.statement
 
-    cycle: tuple[Activity, ...] = ()
+    def run() -> T:
+        before, RUNNING.statement = RUNNING.statement, statement
+        try:
+            return function()
+        finally:
+            RUNNING.statement = before
+
+    return run
 
 
-class LastingDeadlockError(DescribedDeadlockError):
+class LastingDeadlockError(DeadlockError):
     """A deadlock through a lock that the session keeps after the rollback, so a retry would meet it again."""
 
 
@@ -32,9 +43,9 @@ def deadlock(cycle: Iterable[Activity], *, is_lasting: bool) -> DeadlockError:
     waiters = tuple(cycle)
     names = [f"[{each.statement}]" if each.statement else "a call without SQL" for each in waiters]
     waits = ", which waits for ".join([*names[1:], "this transaction"])
-    kind = LastingDeadlockError if is_lasting else DescribedDeadlockError
+    kind = LastingDeadlockError if is_lasting else DeadlockError
     error = kind(
         f"deadlock detected: {names[0]} waits for {waits}; the transaction was rolled back, so run it again"
     )
-    error.cycle = waiters
+    error._cycle = waiters
     return error

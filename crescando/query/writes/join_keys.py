@@ -77,7 +77,7 @@ class RestrictedQuery:
 
 
 def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _JoinKeys | None:
-    for name, column, keys in joined_values(query, target):
+    for name, column, keys in _joined_values(query, target):
         limited = with_limit(keys.with_root(plan.Distinct(keys.root)), Literal(KEYS_MAX + 1))
         leaves = (leaf for each in evaluated_queries(limited) for leaf in walk.leaves(each.pipeline.source))
         can_change = any(isinstance(each, plan.Scan) and not each.rows for each in leaves)
@@ -85,33 +85,43 @@ def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _J
     return None
 
 
-def joined_values(query: plan.Query, target: plan.Scan) -> Iterator[tuple[str, Expr, plan.Query]]:
+def _joined_values(query: plan.Query, target: plan.Scan) -> Iterator[tuple[str, Expr, plan.Query]]:
     """Yield the name and the term of each column that an equijoin restricts, with a query of its values."""
-    steps, location = walk.join_steps(query.pipeline.source) or [], query.location
+    steps = walk.join_steps(query.pipeline.source) or []
     items = [each.item for each in steps[1:] if not each.is_left]
-    if len(items) != 1:
-        return
-    tests, own = walk.tests_of(query.pipeline.row_filter), set(target.fields)
-    rows = walk.filtered(items[0], [each for each in tests if own.isdisjoint(walk.fields([each]))], location)
+    return _equated(query, items[0], target) if len(items) == 1 else iter(())
+
+
+def _equated(
+    query: plan.Query, source: plan.Operator, target: plan.Scan
+) -> Iterator[tuple[str, Expr, plan.Query]]:
+    """Like `_joined_values`, for the columns that a query's filter equates with those of a source."""
+    tests, location = walk.tests_of(query.pipeline.row_filter), query.location
+    foreign = {*target.fields, *walk.fields(query.outer)}
+    rows = walk.filtered(
+        source, [each for each in tests if foreign.isdisjoint(walk.fields([each]))], location
+    )
     pairs = [each.args for each in tests if isinstance(each, Call) and each.op == "="]
     for column, other in (*pairs, *(pair[::-1] for pair in pairs)):
         field = walk.as_field(column)
-        if field is None or field not in own or walk.as_field(other) not in rows.columns():
+        if field is None or field not in target.fields or walk.as_field(other) not in rows.columns():
             continue
         keys = selecting(rows, [other], location)
         used = [*keys.operands, *(x.target for each in walk.children(keys) for x in each.outer)]
-        if not own.isdisjoint(used) or not is_deterministic(keys):
+        if not foreign.isdisjoint(used) or not is_deterministic(keys):
             return  # The write's own query could find other keys.
         yield field.name, column, keys
 
 
-def primary_keys(query: plan.Query, target: plan.Scan) -> plan.Query | None:
-    """Return a query of the values to which an equijoin or an IN subquery restricts the primary key."""
-    found = {name: keys for name, _, keys in joined_values(query, target)}
+def key_values(query: plan.Query, target: plan.Scan) -> tuple[str, plan.Query] | None:
+    """Return a column of the primary key that a join, IN or EXISTS restricts, and a query of its values."""
+    found = {name: keys for name, _, keys in _joined_values(query, target)}
     for test in walk.tests_of(query.pipeline.row_filter):
         match test:
             case plan.Reference(target=plan.Subquery("IN", keys, [tested])) if not keys.outer:
                 if (field := walk.as_field(tested)) and field in target.fields and is_deterministic(keys):
                     found[field.name] = keys
-    key = target.schema.declared_key
-    return found.get(key[0]) if len(key) == 1 else None
+            case plan.Reference(target=plan.Subquery("EXISTS", inner)):
+                if inner.pipeline.project and not (inner.pipeline.aggregate or inner.pipeline.with_):
+                    found |= {name: keys for name, _, keys in _equated(inner, inner.pipeline.source, target)}
+    return next(((x, found[x]) for x in reversed(target.schema.declared_key) if x in found), None)

@@ -38,10 +38,10 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import has_effect
 from crescando.query.logical.writes import Change
-from crescando.query.writes.join_keys import primary_keys
+from crescando.query.writes.join_keys import key_values
 from crescando.query.writes.joined_input import JoinedInput, selecting_columns
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
-from crescando.schema import DataType, TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions import write_paths
 from crescando.transactions.commit.fences import fenced_rows
@@ -277,19 +277,24 @@ def record_selection(
     values: ParamValues,
 ) -> None:
     """Read the primary keys to which a query restricts a write, if the transaction must protect them."""
-    if not merge.change.retains_selection or (query := primary_keys(rows, target)) is None:
+    if not merge.change.retains_selection or (found := key_values(rows, target)) is None:
         return
-    key, hashes = target.schema.column(target.schema.declared_key[0]), HashBag()
-    is_plain_string = key.type is DataType.STRING and not (key.collation or key.is_normalised or key.enum)
-    seed = int.from_bytes(run.dispatcher.nonce()[:7])
+    key, hashes, seed = target.schema.column(found[0]), HashBag(), int.from_bytes(run.dispatcher.nonce()[:7])
     with suppress(ReadFailedError):  # The write has not needed the row that fails.
-        for page in query_pages(run, context, query, values, merge.check):
-            (kind,) = page.types
-            if not ((key.type.is_integer and kind.is_integer) or (is_plain_string and kind is key.type)):
-                return  # Equal values could have different hashes.
+        for page in query_pages(run, context, found[1], values, merge.check):
+            if not _has_same_hashes(key, page.types[0]):
+                return
             if len(page):
                 hashes.add(hashes_of(page._columns, seed))
-        merge.selected_keys = selection_by_hashes(hashes, seed)
+        merge.selected_keys = selection_by_hashes(target.schema, key, hashes, seed)
+
+
+def _has_same_hashes(column: ColumnDef, other: DataType) -> bool:
+    """Return whether a column's values equal those of some type only if they are stored alike."""
+    if column.type is DataType.STRING and other is DataType.STRING:
+        return not column.collation and column.string_type.name in ("text", "varchar", "uuid")
+    is_time = column.type is other and other in (DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
+    return is_time or (column.type.is_integer and other.is_integer)
 
 
 def run_staged(

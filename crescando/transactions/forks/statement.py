@@ -18,6 +18,7 @@ from crescando.client.execution.locks import Locked
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.locks.deadlocks import with_statement
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     OUTDATED,
@@ -342,7 +343,7 @@ def in_worker(
     forks.is_writing = False
     try:
         work.busy = done
-        WorkerPool(1, "crescando-fork", is_daemon=True).submit(done, carried(run))
+        WorkerPool(1, "crescando-fork", is_daemon=True).submit(done, carried(with_statement(run)))
         yield done
     except BaseException:
         is_cancelled = True

@@ -34,11 +34,14 @@ from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.locks.implicit import LargeLocks
-from crescando.transactions.locks.selections import KeyTest
+from crescando.transactions.locks.selections import KeyTest, selection_by_predicate
 from crescando.transactions.merging.errors import BusyTableError
 from crescando.transactions.versions import bound_to, has_same_definition
 
 T = TypeVar("T")
+
+_ANY_FORK = -1
+"""Is below the id of every fork, so no rollback discards its reservations."""
 
 
 class ForkedTables:
@@ -251,8 +254,9 @@ class ForkedTables:
         """Validate the reads of some tables, after fencing those of forks."""
         admits_inserts = self._work.mode.is_read_committed
         for each in (each for each in overlays if each.layout.schema.origin >= 0):
-            fences = [fence_for(read, admits_inserts=admits_inserts) for read in each.dependencies()]
-            self._extend({each.layout.schema.name: united(fences)}, self._lasting)
+            for read in each.dependencies():
+                fence = fence_for(read, admits_inserts=admits_inserts)
+                self.retain_selection(each.layout.schema.name, fence, selection_by_predicate(read))
         self._set_fences()
         self._wait(self.draft.rows.validate(overlays))
 
@@ -266,15 +270,15 @@ class ForkedTables:
             self.leave_snapshot()
         if work.mode.is_read_committed:
             return {}
-        for key in self._selections.keys() & fenced:  # Only a table with a fork has a reserved part.
-            self._lasting[key] = united([self._lasting.get(key, NOTHING), *self._reserved[key].values()])
-        self._retire(
-            [
-                x
-                for x in work.overlays.values()
-                if x.layout.schema.origin >= 0 and x.layout.schema.id not in kept
-            ]
-        )
+        forked = (each for each in work.overlays.values() if each.layout.schema.origin >= 0)
+        self._retire([each for each in forked if each.layout.schema.id not in kept])
+        for key in self._selections.keys() & self._reserved.keys() & set(fenced):
+            fence, reserved = self.draft.catalog.stored[key].fence, united(self._reserved[key].values())
+            if fence is not None and any(each in kept for each in fence.forks):
+                self._reserved[key] = {_ANY_FORK: reserved}
+            else:  # Storage observes the reserved part only while there is a fork.
+                self._lasting[key] = united([self._lasting.get(key, NOTHING), reserved])
+        self._set_fences()
         return {key: self.draft.unfenced[key] for key in self._lasting if key in self.draft.catalog.stored}
 
     def end_statement(self) -> None:

@@ -88,7 +88,8 @@ class TableClaims:
         for name in named.names:
             before, after = stored.get(name[2], []), forked.get(name[2], [])
             if len(before) != len(after):
-                found[name] = LockStrength.NO_KEY_UPDATE if are_updated else LockStrength.UPDATE
+                is_removed = len(after) < len(before) and not are_updated
+                found[name] = LockStrength.UPDATE if is_removed else LockStrength.NO_KEY_UPDATE
             elif named.are_rows and not are_same(before, after):
                 found[name] = self._layout.strength_of(before[0], after[0])
         return found

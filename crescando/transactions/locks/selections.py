@@ -12,6 +12,7 @@ from crescando.client.integrity.key_changes import HashBag
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.validate import columns_of
 from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, TableSchema
 from crescando.transactions.atomic.infallible import conjuncts
 from crescando.transactions.buffer.layout import Values
 from crescando.transactions.commit.fences import fits_fence
@@ -21,18 +22,23 @@ KeyTest = Callable[[Sequence[Values]], bool]
 """Returns whether one of some keys may be selected. Their columns are in the order of the ids."""
 
 
-def selection_by_hashes(hashes: HashBag, seed: int) -> KeyTest:
-    """Return the test for the keys that have some hashes."""
-    return lambda keys: any(are_among(hashes.ascending(), seed, keys))
+def selection_by_hashes(table: TableSchema, column: ColumnDef, hashes: HashBag, seed: int) -> KeyTest:
+    """Return the test for the keys whose value of one column has one of some hashes."""
+    at = _indices(table)[column.id]
+    return lambda keys: any(are_among(hashes.ascending(), seed, [(key[at],) for key in keys]))
 
 
 def selection_by_predicate(write: Request) -> KeyTest | None:
     """Return the test for those conditions on the primary key that a write's fence omits, if any."""
     table, parameters = write.schema, write.parameters
     assert table is not None
-    indices = {key: at for at, key in enumerate(sorted(table.column(x).id for x in table.declared_key))}
+    indices = _indices(table)
     omitted = [each for each in conjuncts(write.shape.where) if not fits_fence(each, parameters)]
     tests = [compile_term(x, indices, parameters) for x in omitted if columns_of(x) <= indices.keys()]
     if not (indices and tests):
         return None
     return lambda keys: any(all(test(key) is not False for test in tests) for key in keys)
+
+
+def _indices(table: TableSchema) -> dict[int, int]:
+    return {key: at for at, key in enumerate(sorted(table.column(x).id for x in table.declared_key))}

@@ -10,7 +10,6 @@ from crescando import errors
 from crescando._logs import get_logger
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
-from crescando.client.locks.deadlocks import DescribedDeadlockError
 from crescando.engine.functions import Cause
 from crescando.locking.queues import Activity
 from crescando.memory.pool import MEMORY_DENIED
@@ -127,8 +126,8 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
             return _rejection(error, written)
         case errors.ConversionError():
             return _conversion(error)
-        case DescribedDeadlockError():
-            return PgDeadlockError(error.cycle)
+        case errors.DeadlockError():
+            return PgDeadlockError(error._cycle)
         case errors.QueryMemoryError():
             return PgError(sqlstate, str(error))
         case errors.ReadFailedError():  # Its key may be a hidden one, and of any table.

@@ -189,7 +189,7 @@ def queries_hold_no_table_lock(difference):
 
 
 def ddl_conflicts_with_row_locks(difference):
-    """DDL and the transactions that lock rows of its table, also for a foreign key, wait for each other."""
+    """DDL conflicts with row locks, also those for a foreign key, with SHARE locks and with other DDL."""
 
     def locks(statement):
         return statement.effect == Effect.LOCKS or statement.form in CHILD_FORMS
@@ -197,7 +197,7 @@ def ddl_conflicts_with_row_locks(difference):
     if not difference.only_ours_waits:
         return False
     if difference.statement.effect == Effect.ALTERS:
-        return any(map(locks, difference.open_statements()))
+        return any(locks(each) or each.effect == Effect.ALTERS for each in difference.open_statements())
     own = difference.transaction.statements if difference.statement == "COMMIT" else [difference.statement]
     return any(map(locks, own)) and any(each.effect == Effect.ALTERS for each in difference.open_statements())
 

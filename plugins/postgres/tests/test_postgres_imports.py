@@ -17,7 +17,7 @@ SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
     "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "
     "nodes.server.systemd query.usage runtime.interpreter transactions.locks.load_locks "
-    "client.locks.deadlocks client.locks.listing client.locks.table locking.messages locking.queues types "
+    "client.locks.listing client.locks.table locking.messages locking.queues types "
     "client.execution.default_values warming _logs"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}

@@ -65,6 +65,7 @@ RARE_SCHEDULES = {
     "a commit beside a serializable MERGE": ("two servers", 256),
     "a locking clause on a snapshot after a fence": ("one server", 264),
     "a write behind DDL that waits for a fork": ("two servers and three partitions", 500),
+    "a write beside the locked rows of a fork": ("two servers and three partitions", 806),
     "a large RETURNING beside a fork": ("two servers", 388),
 }
 
