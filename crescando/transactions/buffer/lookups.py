@@ -20,6 +20,9 @@ from crescando.types import FULL_RING
 Found = dict[Values, list[Values]]
 """The rows that have each combination of values."""
 
+ROUTED_MAX = 1 << 16
+"""More keys are read from the whole ring, since placing each would take longer than the scan."""
+
 
 class Lookup:
     """Finds the rows of one table by their values of the key `indices`, and returns `outputs` of them."""
@@ -88,7 +91,7 @@ class Lookup:
         if not values:
             return self._nothing
         (shape, parameters), schema = self.statement(values, seed, is_check=is_check), self.layout.schema
-        if not is_routed:
+        if not is_routed or len(values) > ROUTED_MAX:
             return Request(shape, parameters, (FULL_RING,), schema=schema)
         if len(values) == 1 and self._equal is not None:
             return Request(shape, parameters, self._resolver.ranges_of(parameters), schema=schema)
