@@ -52,7 +52,7 @@ def round_checks_one_member(monkeypatch):
 
 PLANTS = {
     "no exclusion": (no_exclusion, ("lock", "total"), 0),
-    "round checks one member": (round_checks_one_member, ("total", "unique"), 0),
+    "round checks one member": (round_checks_one_member, ("total", "unique"), 168),
 }
 
 
