@@ -10,8 +10,7 @@ from crescando.administration.duplicates import duplicate_keys
 from crescando.administration.verification import TableDifference, Verification, verification_of
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import result_steps
-from crescando.client.futures.waiting import Deadline, wait
+from crescando.client.futures.waiting import Deadline, result_steps, wait
 from crescando.client.table import Table
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.errors import CrescandoError, UnknownTableError

@@ -14,9 +14,8 @@ from crescando._threads import Future
 from crescando.backend.driver import Callback, ClientDriver, resolving
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.errors import ClosedError
-from crescando.protocol.pins import PinId
 from crescando.roles.client.tracking.records import Completion
-from crescando.routing.control import Follow, Pin, SetLock, encode_message
+from crescando.routing.control import Follow, SetLock, encode_message
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
@@ -94,12 +93,6 @@ class ConfigRequests(ClientDriver):
     @cached_property
     def _named_locks(self) -> set[tuple[bytes, int]]:
         return set()
-
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
-        """Pin a snapshot of tables; the message's sequence number identifies it."""
-        pins: list[PinId] = []
-        stable = self.order(Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number)))
-        return then(stable, lambda _: pins[-1])
 
     # In the loop's thread.
 

@@ -198,12 +198,12 @@ class PausingBackend(ReconnectingBackend):
 
     # Tracking loads and snapshots.
 
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
         """See `Backend.pin`."""
         thread = get_ident()
 
-        def record(pin: PinId) -> PinId:
-            self._pins[pin] = thread
+        def record(pin: PinReplicas) -> PinReplicas:
+            self._pins[pin.id] = thread
             return pin
 
         return then(self._unless_paused(partial(super().pin, tables, lease_s)), record)
@@ -283,6 +283,7 @@ class PausingBackend(ReconnectingBackend):
 
     def _dereference(self, pin: PinReplicas, shape: bytes = b"") -> None:
         super()._dereference(pin, shape)
+        self._pins.pop(pin.id, None)
         self._snapshots = [each for each in self._snapshots if each.n_references > 0]
 
 

@@ -1,8 +1,8 @@
-"""Take and release the pins that serve as the snapshots of transactions.
+"""Take, confirm and release pins.
 
-A session has one pin under way at a time. The calls that arrive meanwhile share the next one, which therefore
-still follows everything that happened before each call. The pin of a statement that is read in pages is not
-shared, since storage keeps only the columns of that statement.
+A session takes one snapshot for transactions at a time. The calls that arrive meanwhile share the next one,
+which therefore still follows everything that happened before each call. The pin of a statement that is read
+in pages is not shared, since storage keeps only the columns of that statement.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from crescando._threads import Future
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise
-from crescando.errors import ClosedError, PluginRefusedError
+from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import (
     HoldingRequest,
@@ -40,6 +40,9 @@ EARLY_S = 0.025
 
 ROUTED_S = 2.0
 """How long a complete pin waits for the holders to which a routing plug-in sends reads."""
+
+EXTRA_REPLICAS_S = 1.0
+"""How long a complete pin waits for further replicas, if its ticket must name them to other sessions."""
 
 
 class Waiter(NamedTuple):
@@ -71,6 +74,12 @@ class SnapshotRequests(OutOfBandRequests):
 
     def before_handover(self, method: Callable[[], bool]) -> None:
         """Do nothing, since only a shared directory is handed over."""
+
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+        """Pin tables for the holders of a ticket."""
+        done: Future[PinReplicas | None] = Future()
+        self._order_pin(Pin(tables, lease_s), done, is_paged=True)
+        return cast("Future[PinReplicas]", done)  # An engine without pins refuses this kind.
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin one table, or the rows that a load has staged for it, for a single caller."""
@@ -111,7 +120,8 @@ class SnapshotRequests(OutOfBandRequests):
         attempts: list[_Confirmation] = []
 
         def on_numbered(number: int) -> None:
-            pin = PinReplicas(PinId(self.core.me, number), message.lease_s, is_transactional=True)
+            pin_id = PinId(self.core.me, number)
+            pin = PinReplicas(pin_id, message.lease_s, is_transactional=message.is_transactional)
             attempts.append(_Confirmation(self, pin, done, is_paged=is_paged))
 
         def on_stable(reply: Completion) -> None:
@@ -220,6 +230,8 @@ class _Confirmation:
         pin.unconfirmed.discard(process)
         if isinstance(answer, PinHeld) and (answer.holding.is_readable or self._is_paged):
             pin.add(process, answer.holding)
+        elif isinstance(answer, PinFault) and answer.kind == "over" and not pin.is_transactional:
+            self._abandon(RefusedError(f"could not pin the tables: {answer.text}"))
         elif isinstance(answer, PinHeld) or (isinstance(answer, PinFault) and answer.is_unsupported):
             self._abandon(None)
         elif isinstance(answer, PinFault) and answer.kind == "over":
@@ -233,10 +245,11 @@ class _Confirmation:
             return
         if not (self._is_stable or pin.is_routed):
             return
-        if pin.is_routed or (pin.is_complete and not (pin.unconfirmed and self._may_wait)):
-            self._done.set_result(pin)
-        elif pin.is_complete:
-            self._agenda.call_at(self._agenda.now_s() + ROUTED_S, self._stop_waiting)
+        if pin.is_complete:
+            if patience_s := self._patience_s():
+                self._agenda.call_at(self._agenda.now_s() + patience_s, self._stop_waiting)
+            else:
+                self._done.set_result(pin)
         elif pin.unconfirmed:
             return
         elif (
@@ -250,6 +263,15 @@ class _Confirmation:
             self._backend.core.query_config(self._backend._register(lambda _: None))
             self._backend._pump.schedule_turn()
             self._agenda.call_at(self._agenda.now_s() + RETRY_S, self.ask)
+
+    def _patience_s(self) -> float:
+        """Return how long a complete pin waits for the replies that are missing."""
+        pin = self._pin
+        if not (pin.unconfirmed and self._may_wait):
+            return 0.0
+        if pin.is_transactional:
+            return 0.0 if pin.is_routed else ROUTED_S
+        return 0.0 if all(map(self._backend.is_silent, pin.unconfirmed)) else EXTRA_REPLICAS_S
 
     def _stop_waiting(self) -> None:
         self._may_wait = False

@@ -201,7 +201,7 @@ class PinReplicas:
     """
 
     def __init__(self, pin: PinId, lease_s: float, *, is_transactional: bool = False) -> None:
-        self.id, self.lease_s, self._is_transactional = pin, lease_s, is_transactional
+        self.id, self.lease_s, self.is_transactional = pin, lease_s, is_transactional
         self.position = -1
         self.tables: tuple[TableSchema, ...] = ()
         self.holdings: dict[ProcessId, PinHolding] = {}
@@ -220,9 +220,14 @@ class PinReplicas:
         self.holdings.pop(process, None)
         self.reason = reason if self.n_references > 0 else CLOSED
 
+    def ticket(self) -> PinTicket:
+        """Return what a read of its pages needs, which includes no schemas."""
+        holders = tuple(sorted({*self.unconfirmed.copy(), *self.holdings.copy()}))
+        return PinTicket(self.id, Position(self.position), (), holders, self.lease_s)
+
     def error(self, reason: str = "") -> SnapshotExpiredError:
         """Return the error for a read that the pin cannot serve, by default because of `reason`."""
-        return SnapshotExpiredError(reason or self.reason, self._is_transactional)
+        return SnapshotExpiredError(reason or self.reason, self.is_transactional)
 
     @property
     def is_complete(self) -> bool:

@@ -13,9 +13,9 @@ import pytest
 
 import crescando
 from crescando import PinnedPart, PinTicket, agg, col
+from crescando.backend import snapshots
 from crescando.certificates import Authority
 from crescando.cli import elastic
-from crescando.client.bulk import pin
 from crescando.errors import (
     DeadlineError,
     ReadFailedError,
@@ -197,24 +197,29 @@ def eventually(holds: Callable[[], bool]) -> bool:
 
 
 def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pin, "EXTRA_REPLICAS_S", 0.0)
+    monkeypatch.setattr(snapshots, "EXTRA_REPLICAS_S", 0.01)
     with with_counters(storages=2, replication=2) as store:
         backend = store._dispatcher.backend
-        ask = backend.ask_pinned
+        send = backend._send_to
         silent = backend.holders().result(60.0)[1]
 
-        def say_nothing(process: ProcessId, question: Any) -> Any:
-            return (
-                Future()
-                if process == silent and isinstance(question, HoldingRequest)
-                else ask(process, question)
-            )
+        def say_nothing(process, make_message, callback):
+            if process != silent or not isinstance(make_message(0).question, HoldingRequest):
+                send(process, make_message, callback)
 
-        monkeypatch.setattr(backend, "ask_pinned", say_nothing)
+        monkeypatch.setattr(backend, "_send_to", say_nothing)
         with store.pin("counters") as pinned:
             assert all(silent not in part.owners for part in pinned.parts("counters"))
             assert eventually(lambda: n_pins(store) == 2)
         assert eventually(lambda: n_pins(store) == 0)
+
+
+def test_a_pin_without_a_confirmation_reports_that(monkeypatch):
+    with with_counters(storages=2, replication=2) as store:
+        monkeypatch.setattr(store._dispatcher.backend, "_send_to", lambda *_: None)
+        with pytest.raises(DeadlineError, match="a replica of every key range"):
+            store.pin("counters", timeout_s=2.0)
+        monkeypatch.undo()
 
 
 def test_what_is_pinned_when_nobody_waits_any_more_is_let_go_of(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -231,8 +236,8 @@ def test_what_is_pinned_when_nobody_waits_any_more_is_let_go_of(monkeypatch: pyt
         with pytest.raises(DeadlineError):
             store.pin("counters", timeout_s=0.5)
         assert eventually(lambda: n_pins(store) == 2)
-        ((late, pin_id),) = told
-        late.set_result(pin_id)
+        ((late, replicas),) = told
+        late.set_result(replicas)
         assert eventually(lambda: n_pins(store) == 0)
 
 

@@ -296,7 +296,7 @@ def test_a_sealed_load_cannot_make_a_commit_partial(store):
         with store.stage(load.ticket, 0, 0) as part:
             part.write([(3, 3)])
             receipt = part.finish()
-        wait(load._run_step("seal", *load._winners([receipt]), 0), 60, what="the seal")
+        wait(load._run_step("seal", load._commit_of([receipt])), 60, what="the seal")
         with pytest.raises(errors.ConflictError, match="bulk load"), store.begin() as tx:
             tx.sql("INSERT INTO t VALUES (3, 0), (4, 0)")
     assert held(store) == {1: 50, 2: 0}

@@ -20,11 +20,18 @@ from crescando.client.execution.locks import (
     holding,
     interruptibly,
     locked_table,
-    result_steps,
     try_lock_steps,
 )
 from crescando.client.futures.pending import Pending
-from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, timeout_error, wait
+from crescando.client.futures.waiting import (
+    Deadline,
+    Steps,
+    checked_timeout,
+    completion_steps,
+    result_steps,
+    timeout_error,
+    wait,
+)
 from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
@@ -173,12 +180,8 @@ class SchemaChange:
 
     def _completed(self, request: Request) -> Pending:
         sent = Pending(sessions=self.dispatcher.sessions)
-
-        def steps() -> Steps[None]:
-            yield sent
-
         self.backend.submit_batch([request], [sent])
-        self.wait(steps())
+        self.wait(completion_steps(sent))
         return sent
 
     def commit(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Catalog:

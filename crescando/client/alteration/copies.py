@@ -19,9 +19,8 @@ from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
-from crescando.client.execution.locks import result_steps
 from crescando.client.execution.partitioners import require_partitioner
-from crescando.client.futures.waiting import wait
+from crescando.client.futures.waiting import result_steps, wait
 from crescando.client.integrity.generated import with_generated_page
 from crescando.engine.statement.shape import Column
 from crescando.errors import (

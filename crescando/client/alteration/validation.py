@@ -21,16 +21,14 @@ from crescando.client.bulk.pin import Pinned, bind_read
 from crescando.client.execution.local_rows import Values, hashable
 from crescando.client.execution.merge import merged_groups
 from crescando.client.integrity.checks import BoundCheck, row_condition
-from crescando.client.integrity.key_changes import Hashes, positions_in
+from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.expressions.values.columns import take
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import ColumnDef, TableSchema
 
 HASHES_MAX = 1 << 25
 """The hashes kept in one pass: 256 MiB."""
@@ -96,12 +94,10 @@ class Rows:
 
     def sorted_hashes(self, key: Key, seed: int, residue: int, modulus: int) -> Hashes:
         """Return `hashes`, ascending."""
-        joined = bytearray()  # Concatenating the pages at the end would need twice the memory.
+        found = HashBag()
         for hashes in self.hashes(key, seed, residue, modulus):
-            joined += hashes.tobytes()
-        found = np.frombuffer(joined, np.uint64)
-        found.sort()
-        return found
+            found.add(hashes)
+        return found.ascending()
 
     def keys_with(self, key: Key, seed: int, hashed: np.uint64) -> Iterator[list[Any]]:
         """Yield the key of each row that has one hash."""
@@ -133,8 +129,7 @@ class Rows:
         for page in self.pages(inputs):
             parts = computed.of_columns(dict(zip(inputs, page, strict=True)))
             if len(parts[0]):
-                values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, parts)]
-                yield parts, hash_rows(values).data.view(np.uint64)
+                yield parts, hashes_of(parts, seed)
 
 
 def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequence[Column]) -> None:
@@ -225,8 +220,7 @@ def _dangling_hashes(rows: Rows, key: ForeignKey, referenced: Rows | None, seed:
                     else referenced.sorted_hashes(key.references, seed, residue, n_passes)
                 )
             wanted = np.sort(hashes)  # Searches in ascending order avoid most cache misses.
-            found = present.take(np.searchsorted(present, wanted), mode="clip") if len(present) else ~wanted
-            if len(missing := wanted[found != wanted]):
+            if len(missing := wanted[positions_in(present, wanted) < 0]):
                 yield missing
 
 

@@ -54,7 +54,7 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Deadline, Steps
+from crescando.client.futures.waiting import Deadline, Steps, result_steps
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
 from crescando.engine.statement.load_steps import PARTITION_MAX, LoadCount
@@ -94,18 +94,26 @@ _NO_SUCH_LOCK = -1
 
 Winners = tuple[tuple[int, int, int, int], ...]
 
+StepKind = Literal["commit", "seal", "publish"]
+
 
 @dataclass(frozen=True, slots=True)
 class _Commit:
     """The attempts that a commit publishes, and the log position of their last chunk.
 
-    `counts` replace those of storage, if the driver has matched the rows by a global key.
+    `locked_version` is that of the table while it is locked for the commit, and otherwise 0. `counts` replace
+    those of storage, if the driver has matched the rows by a global key.
     """
 
     winners: Winners
     staged_at: int
     counters: LoadCounters
+    locked_version: int
     counts: tuple[Count, ...] | None = None
+
+    @property
+    def n_staged(self) -> int:
+        return sum(n_rows for *_, n_rows in self.winners)
 
 
 @former_arguments(desk="dispatcher", lock="locked_version")
@@ -242,19 +250,15 @@ class Load:
                 f"may_differ must be one of {', '.join(get_args(MayDiffer))}, not {may_differ!r}"
             )
         given = tuple(receipts)
-        winners, staged_at = self._winners(given)
+        commit = self._commit_of(given)
         ordered = self._checked_receipts(given)
         self._dispatcher.check_entry()
         self._fingerprint = final_fingerprint(self.ticket, given)
-        counters = LoadCounters(
-            self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
-        )
-        commit = _Commit(winners, staged_at, counters)
-        steps = partial(self._commit_steps, winners, staged_at, self._locked_version, counters)
+        steps = partial(self._commit_steps, commit)
         if self._plan.needs_lock and not self._locked_version and not self.ticket.is_committed:
-            steps = partial(_result_of, self._start(self._validated_steps(commit, ordered)))
-        elif counters.are_needed or self._is_large(winners):
-            steps = partial(_result_of, self._start(steps()))
+            steps = partial(result_steps, self._start(self._validated_steps(commit, ordered)))
+        elif commit.counters.are_needed or self._is_large(commit):
+            steps = partial(result_steps, self._start(steps()))
         compared = partial(self._compared_steps, steps, given, may_differ)
         handle = StepsHandle(self._dispatcher, compared, self._label("commit"))
         # Submit the first step now. Later steps run when the caller waits.
@@ -358,6 +362,12 @@ class Load:
     def _label(self, what: str) -> str:
         return f"the {what} of load {self.ticket.load} into table {self.ticket.table!r}"
 
+    def _commit_of(self, receipts: Sequence[PartReceipt]) -> _Commit:
+        winners, staged_at = self._winners(receipts)
+        may_skip = self.ticket.rule == "keep"
+        counters = LoadCounters(self._dispatcher.unordered, self._schema, receipts, may_skip=may_skip)
+        return _Commit(winners, staged_at, counters, self._locked_version)
+
     def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[Winners, int]:
         """Validate the receipts; return `LoadEnd.winners` and the log position of their last chunk."""
         if self.ticket.is_committed and not receipts:
@@ -425,7 +435,7 @@ class Load:
         if self._dispatcher is not dispatcher:
             yield dispatcher.order.barrier()
         with closing(self._new_preparation()) as preparation:
-            if self._plan.rules.replaces and self._is_large(commit.winners):
+            if self._plan.rules.replaces and self._is_large(commit):
                 # The driver adds no rows to such a load, so this work need not block the table's writers.
                 yield from self._counted(preparation.steps(commit.winners))
             return (yield from self._locking_steps(commit, receipts, preparation))
@@ -468,7 +478,7 @@ class Load:
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
         # validation would find its own rows and report them as duplicates.
         try:
-            yield from self._run_step("publish", (), commit.staged_at, _NO_SUCH_LOCK)
+            yield from self._run_step("publish", replace(commit, locked_version=_NO_SUCH_LOCK))
         except RefusedError as error:
             if not _needs_lock(error):
                 raise
@@ -490,10 +500,7 @@ class Load:
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()
             raise
-        steps = self._commit_steps(
-            commit.winners, commit.staged_at, table.version, commit.counters, commit.counts, preparation
-        )
-        return (yield from steps)
+        return (yield from self._commit_steps(replace(commit, locked_version=table.version), preparation))
 
     def _verified(self, commit: _Commit, receipts: Sequence[PartReceipt], tables: Locked) -> Steps[_Commit]:
         """Check the staged rows, and stage what storage needs besides them."""
@@ -539,13 +546,7 @@ class Load:
         return self._own_parts[content]
 
     def _commit_steps(
-        self,
-        winners: Winners,
-        staged_at: int,
-        locked_version: int,
-        counters: LoadCounters | None = None,
-        counts: tuple[Count, ...] | None = None,
-        preparation: CommitPreparation | None = None,
+        self, commit: _Commit, preparation: CommitPreparation | None = None
     ) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
@@ -555,32 +556,25 @@ class Load:
                 raise self._rejected
             return self._outcome
         with closing(preparation or self._new_preparation()) as branches:
-            if self._is_large(winners):
-                yield from self._counted(branches.steps(winners))
-            return (yield from self._publish_steps(winners, staged_at, locked_version, counters, counts))
+            if self._is_large(commit):
+                yield from self._counted(branches.steps(commit.winners))
+            return (yield from self._publish_steps(commit))
 
     def _new_preparation(self) -> CommitPreparation:
         return CommitPreparation(self._dispatcher.unordered, self.ticket, self._schema, self._keep_alive)
 
-    def _is_large(self, winners: Winners) -> bool:
+    def _is_large(self, commit: _Commit) -> bool:
         """Return whether matching rows at the commit's log position would delay other clients."""
         is_long = self._schema.id in self._dispatcher.backend.long_tables
-        is_large = is_long or sum(n_rows for *_, n_rows in winners) >= preparing.LARGE_ROWS
+        is_large = is_long or commit.n_staged >= preparing.LARGE_ROWS
         matches_rows = bool(self._schema.declared_key) or self._plan.rules.replaces
         return is_large and matches_rows and not self.ticket.is_committed
 
-    def _publish_steps(
-        self,
-        winners: Winners,
-        staged_at: int,
-        locked_version: int,
-        counters: LoadCounters | None,
-        counts: tuple[Count, ...] | None,
-    ) -> Steps[LoadOutcome]:
-        ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
+    def _publish_steps(self, commit: _Commit) -> Steps[LoadOutcome]:
+        ticket, n_staged, counters = self.ticket, commit.n_staged, commit.counters
         # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":
-            sealed = yield from self._run_step("seal", winners, staged_at, locked_version)
+            sealed = yield from self._run_step("seal", commit)
             if sealed is None:
                 return self._set_outcome(REPEAT)
             n_reserved = sum(count.affected for count in sealed.counts if count.step == LoadCount.RESERVED)
@@ -589,10 +583,9 @@ class Load:
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
                 raise _conflict_error(self._plan, sealed, n_staged - n_reserved)
-            publish = self._run_step("publish", (), staged_at, locked_version)
+            publish = self._run_step("publish", commit)
         else:
-            publish = self._run_step("commit", winners, staged_at, locked_version)
-        counters = counters or LoadCounters(self._dispatcher, self._schema, (), may_skip=False)
+            publish = self._run_step("commit", commit)
         is_sent = False
         try:
             yield from counters.claim()
@@ -605,11 +598,11 @@ class Load:
             yield from counters.abandon(may_be_stored=False)
             return self._set_outcome(REPEAT)
         stored = published
-        if counts is not None:
+        if commit.counts is not None:
             overwritten = [
                 x for x in stored.counts if ticket.write == "overwrite" and x.step == LoadCount.DELETED
             ]
-            published = WriteOutcome(stored.position, (*counts, *overwritten))
+            published = WriteOutcome(stored.position, (*commit.counts, *overwritten))
         outcome = _outcome_of(published)
         outcome = msgspec.structs.replace(outcome, updated=max(outcome.updated - self._n_merged, 0))
         yield from counters.settle(
@@ -626,16 +619,10 @@ class Load:
         self._outcome, self._is_ended = outcome, True
         return outcome
 
-    def _run_step(
-        self,
-        kind: Literal["commit", "seal", "publish"],
-        winners: Winners,
-        staged_at: int,
-        locked_version: int,
-    ) -> Steps[WriteOutcome | None]:
+    def _run_step(self, kind: StepKind, commit: _Commit) -> Steps[WriteOutcome | None]:
         """Run one step of the commit; return None if the job has already committed this epoch."""
         while True:
-            pending = self._submit_step(kind, winners, staged_at, locked_version)
+            pending = self._submit_step(kind, commit)
             yield pending.outcome
             error = pending.exception()
             if error is None:
@@ -643,11 +630,11 @@ class Load:
                 return outcome
             with self._mutex:
                 # A retry submits the step again. If it did take effect, it is refused as a repeat.
-                if self._pendings.get((kind, locked_version)) is pending:
-                    del self._pendings[kind, locked_version]
+                if self._pendings.get((kind, commit.locked_version)) is pending:
+                    del self._pendings[kind, commit.locked_version]
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
-            if not locked_version and _needs_lock(error) and not self._plan.needs_lock:
+            if not commit.locked_version and _needs_lock(error) and not self._plan.needs_lock:
                 yield (lookup := self._dispatcher.backend.refresh_catalog())
                 for table in lookup.result().values():
                     if table.id == self.ticket.table_id and table.locked_by:
@@ -660,15 +647,10 @@ class Load:
                 with translate_gone():
                     raise error
 
-    def _submit_step(
-        self,
-        kind: Literal["commit", "seal", "publish"],
-        winners: Winners,
-        staged_at: int,
-        locked_version: int,
-    ) -> Pending:
+    def _submit_step(self, kind: StepKind, commit: _Commit) -> Pending:
         """Submit a step unless an earlier call already has, and return its pending result."""
-        ticket = self.ticket
+        ticket, locked_version = self.ticket, commit.locked_version
+        winners = () if kind == "publish" else commit.winners  # The seal has named them.
         with self._mutex:
             pending = self._pendings.get((kind, locked_version))
             if pending is None:
@@ -683,7 +665,7 @@ class Load:
                     ticket.job,
                     ticket.epoch,
                     winners,
-                    staged_at,
+                    commit.staged_at,
                     locked_version,
                     self._fingerprint,
                 )
@@ -695,11 +677,6 @@ class Load:
                 dispatcher = self._dispatcher.unordered if is_blocking else self._dispatcher
                 dispatcher.backend.submit_batch((request,), (pending,))
             return pending
-
-
-def _result_of(promise: Promise[LoadOutcome]) -> Steps[LoadOutcome]:
-    yield promise
-    return promise.result()
 
 
 def _needs_lock(error: BaseException) -> bool:

@@ -24,10 +24,10 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column, encode_parameters
 from crescando.errors import SnapshotExpiredError
 from crescando.expressions.expression import Expr
-from crescando.protocol.pins import FetchPinned, PinFault, PinnedRows, PinReplicas, PinResponse, PinTicket
+from crescando.protocol.pins import FetchPinned, PinFault, PinnedRows, PinReplicas, PinResponse
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
-from crescando.types import LoadId, Position
+from crescando.types import LoadId
 
 CHECK_S = 1.0
 """How often a wait for a page checks whether its replica still responds."""
@@ -83,8 +83,7 @@ class Pages:
     def __init__(self, dispatcher: Dispatcher, pin: PinReplicas, request: Request) -> None:
         self._dispatcher = dispatcher
         self._encoded = request.shape.encode(), encode_parameters(request.shape, request.parameters)
-        holders = tuple(sorted(pin.holdings.copy()))
-        self._ticket = PinTicket(pin.id, Position(pin.position), (), holders, pin.lease_s)
+        self._ticket = pin.ticket()
         self._reader = int.from_bytes(dispatcher.nonce()[:7]) + 1
         try:
             self._parts = deque(parts_of(pin, request))

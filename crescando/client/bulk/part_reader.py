@@ -19,7 +19,7 @@ from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, Steps, wait
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, completion_steps, wait
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.read_failures import failed_at
@@ -296,12 +296,8 @@ def empty_answer(ticket: PinTicket, shape: Shape) -> Answer:
 
 def is_done_within(future: Future[Any], timeout_s: float) -> bool:
     """Wait up to `timeout_s` for a future; return whether it is done."""
-
-    def steps() -> Steps[None]:
-        yield future
-
     try:
-        wait(steps(), max(0.0, timeout_s), what="a pinned snapshot")
+        wait(completion_steps(future), max(0.0, timeout_s), what="a pinned snapshot")
     except DeadlineError:
         return False
     return True

@@ -1,7 +1,7 @@
 """Create and read pinned snapshots, which any session or process can use.
 
-A pin is ordered in the log after its session's earlier operations; the storage processes then report
-which ranges they hold. `part_reader` reads the parts.
+A pin is ordered in the log after its session's earlier operations, and the backend collects which ranges
+each storage process holds (`backend.snapshots`). `part_reader` reads the parts.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -21,20 +21,19 @@ from crescando._threads import Future
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import (
     REPLICA_TIMEOUT_S,
-    RETRY_S,
     PartReader,
     empty_answer,
     is_done_within,
     response_of,
 )
+from crescando.client.bulk.snapshot import release_when_taken
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.partitioners import require_partitioner
-from crescando.client.futures.waiting import Deadline, Steps, checked_timeout, wait
+from crescando.client.futures.waiting import Deadline, checked_timeout, result_steps, wait
 from crescando.engine.statement.ranges import intersect
 from crescando.engine.statement.shape import Shape, decode_parameters, encode_parameters
 from crescando.errors import (
-    ClosedError,
     CrescandoError,
     DeadlineError,
     InvariantError,
@@ -47,12 +46,10 @@ from crescando.errors import (
 from crescando.expressions.binder.template import Params, Prepared
 from crescando.protocol.pins import (
     LEASE_S_MAX,
-    HoldingRequest,
     PinCommand,
     PinFault,
     PinHeld,
     PinHolding,
-    PinId,
     PinnedPart,
     PinnedRange,
     PinResponse,
@@ -63,8 +60,7 @@ from crescando.protocol.pins import (
 )
 from crescando.protocol.requests import Request
 from crescando.schema import CustomPartition, TableSchema
-from crescando.scopes import covers, merged
-from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
+from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
 
 if TYPE_CHECKING:
     from crescando.expressions.binder.arguments import Columns, Where
@@ -72,9 +68,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LEASE_S_DEFAULT = 600.0
-
-EXTRA_REPLICAS_S = 1.0
-"""Once every range has a confirmed replica, how long to wait for the remaining replicas."""
 
 CLOSE_TIMEOUT_S = 1.0
 """How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
@@ -249,116 +242,38 @@ def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline:
 
 
 def _try_to_pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
-    ordered = dispatcher.backend.pin(ids, lease_s)
+    backend = dispatcher.backend
+    # The leader also names the processes that have joined since this client last asked.
+    storages, taken = backend.holders(), backend.pin(ids, lease_s)
     try:
-        pin_id = deadline.wait(ordered)
-        contacted: set[ProcessId] = set()
-        holdings = _gather_holdings(dispatcher, pin_id, contacted, deadline)
-        schemas = _tables_of(holdings)
+        members = deadline.wait(storages)
+        replicas = deadline.wait(taken, "the confirmation of the pin by a replica of every key range")
+        holdings, schemas = replicas.holdings.copy(), replicas.tables
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
         if dispatcher.draft is not None:  # The store does not know the transaction's definitions.
-            private = {each.id: each for each in dispatcher.backend.catalog().values()}
+            private = {each.id: each for each in backend.catalog().values()}
             schemas = tuple(private.get(each.id, each) for each in schemas)
-        ticket = PinTicket(pin_id, _merge_holdings(holdings)[0], schemas, tuple(sorted(contacted)), lease_s)
+        possible_holders = tuple(sorted({*members, *holdings}))
+        ticket = PinTicket(replicas.id, _position_of(holdings), schemas, possible_holders, lease_s)
         # A merge takes time for each table, so those with the same holders share one.
-        holders = {each.id: tuple(_holdings_for(holdings, each.id)) for each in schemas}
-        ranges = {x: _merge_holdings({y: holdings[y] for y in x})[1] for x in dict.fromkeys(holders.values())}
+        holders = {x.id: tuple(y for y in holdings if x.id not in holdings[y].absent) for x in schemas}
+        ranges = {x: _merge_holdings({y: holdings[y] for y in x}) for x in dict.fromkeys(holders.values())}
         return Pinned(dispatcher, ticket, {table: ranges[x] for table, x in holders.items()}, holdings)
     except BaseException:
-        # The lease ends the pin on any process that the release does not reach.
-        ordered.add_done_callback(lambda ordered: _release(dispatcher, ordered))
+        release_when_taken(dispatcher, taken)
         raise
 
 
-def _release(dispatcher: Dispatcher, ordered: Future[PinId]) -> None:
-    """Release a pin whose creation failed on all storage processes, without waiting."""
-
-    def send_releases(found: Future[tuple[ProcessId, ...]]) -> None:
-        if not found.exception():
-            for process in found.result():
-                with suppress(ClosedError):
-                    dispatcher.backend.ask_pinned(process, ReleasePin(ordered.result()))
-
-    if not ordered.exception():
-        with suppress(ClosedError):  # The caller may close the store as soon as it has the error.
-            dispatcher.backend.holders().add_done_callback(send_releases)
-
-
-def _gather_holdings(
-    dispatcher: Dispatcher, pin_id: PinId, contacted: set[ProcessId], deadline: _Deadline
-) -> dict[ProcessId, PinHolding]:
-    """Ask all storage processes which ranges they hold, until every range has a replica.
-
-    Further replicas get `EXTRA_REPLICAS_S` to reply. Every process that is asked is added to `contacted`.
-    """
-    backend = dispatcher.backend
-    holdings: dict[ProcessId, PinHolding] = {}
-    faults: dict[ProcessId, str] = {}
-    in_flight = {
-        process: backend.ask_pinned(process, HoldingRequest(pin_id))
-        for process in deadline.wait(backend.holders())
-    }
-    contacted.update(in_flight)
-    covered_s: float | None = None
-    while True:
-        for process, future in list(in_flight.items()):
-            if not future.done():
-                continue
-            del in_flight[process]
-            answer = response_of(future)
-            if isinstance(answer, PinHeld):
-                holdings[process] = answer.holding
-            elif isinstance(answer, PinFault) and answer.kind == "over":
-                raise RefusedError(f"could not pin the tables: {answer.text}")
-            else:
-                faults[process] = answer.text if isinstance(answer, PinFault) else str(answer)
-        now_s = time.monotonic()
-        tables = _tables_of(holdings)
-        is_covered = all(
-            covers(_ranges_of(_holdings_for(holdings, each.id)), (FULL_RING,)) for each in tables
-        )
-        if covered_s is None and holdings and is_covered:
-            covered_s = now_s
-        if covered_s is not None and (
-            all(map(backend.is_silent, in_flight)) or now_s > covered_s + EXTRA_REPLICAS_S
-        ):
-            return holdings
-        if not deadline.left_s():
-            reasons = "; ".join(faults.values()) or "no storage process responded"
-            raise DeadlineError(
-                f"timed out waiting for a replica of every range to confirm the pin: {reasons}"
-            )
-        if in_flight:
-            is_done_within(next(iter(in_flight.values())), RETRY_S)
-        elif backend.process != pin_id.client:
-            raise SnapshotExpiredError("the store has restarted, or has expelled this session")
-        else:
-            time.sleep(RETRY_S)
-            missing = [process for process in deadline.wait(backend.holders()) if process not in holdings]
-            in_flight = {process: backend.ask_pinned(process, HoldingRequest(pin_id)) for process in missing}
-            contacted.update(in_flight)
-
-
-def _tables_of(holdings: dict[ProcessId, PinHolding]) -> tuple[TableSchema, ...]:
-    """Return the pinned tables, which are the same in every report."""
-    return next((holding.tables for holding in holdings.values()), ())
-
-
-def _holdings_for(holdings: dict[ProcessId, PinHolding], table: int) -> dict[ProcessId, PinHolding]:
-    """Return the reports of the processes that store `table`."""
-    return {process: holding for process, holding in holdings.items() if table not in holding.absent}
-
-
-def _ranges_of(holdings: dict[ProcessId, PinHolding]) -> tuple[KeyRange, ...]:
-    return merged(tuple(sorted({key_range for holding in holdings.values() for key_range in holding.ranges})))
-
-
-def _merge_holdings(holdings: dict[ProcessId, PinHolding]) -> tuple[Any, list[PinnedRange]]:
-    """Return the pin's log position, and every key range with its replicas and size."""
+def _position_of(holdings: Mapping[ProcessId, PinHolding]) -> Position:
     positions = {holding.position for holding in holdings.values()}
     if len(positions) != 1:
         raise InvariantError(f"a snapshot was pinned at several positions: {sorted(positions)}")
+    return Position(positions.pop())
+
+
+def _merge_holdings(holdings: Mapping[ProcessId, PinHolding]) -> list[PinnedRange]:
+    """Return every key range with its replicas and size."""
     ranges: dict[KeyRange, PinnedRange] = {}
     for process, holding in sorted(holdings.items()):
         for index, key_range in enumerate(holding.ranges):
@@ -369,7 +284,7 @@ def _merge_holdings(holdings: dict[ProcessId, PinHolding]) -> tuple[Any, list[Pi
             n_rows = tuple(of_table[index] for of_table in holding.rows)
             n_bytes = tuple(of_table[index] for of_table in holding.sizes)
             ranges[key_range] = PinnedRange(key_range, (process,), n_rows, n_bytes)
-    return positions.pop(), [ranges[key_range] for key_range in sorted(ranges)]
+    return [ranges[key_range] for key_range in sorted(ranges)]
 
 
 def read_pinned(
@@ -439,13 +354,8 @@ class _Deadline(Deadline):
         super().__init__(checked_timeout(timeout_s, dispatcher.timeout_s))
         self._what = what
 
-    def wait(self, future: Future[T]) -> T:
-        return wait(_result_of(future), self.left_s(), what=self._what)
-
-
-def _result_of(future: Future[T]) -> Steps[T]:
-    yield future
-    return future.result()
+    def wait(self, future: Future[T], what: str = "") -> T:
+        return wait(result_steps(future), self.left_s(), what=what or self._what)
 
 
 def _broadcast(

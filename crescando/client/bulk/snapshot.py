@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
-from crescando._threads import in_one_step
+from crescando._threads import Future, in_one_step
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -131,18 +132,23 @@ def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps
     dispatcher.home.check_usable()
     lease_s = LOCAL_LEASE_S if tables and dispatcher.has_replica else LEASE_S
     taken = dispatcher.backend.take_snapshot(lease_s, tuple(sorted({*tables})))
-
-    def release(taken: Promise[PinReplicas | None]) -> None:
-        if taken.exception() is None and (pin := taken.result()) is not None:
-            release_pin(dispatcher, pin)
-
     try:
         yield taken
     except BaseException:
-        taken.add_done_callback(release)
+        release_when_taken(dispatcher, taken)
         raise
     pin = taken.result()
     return None if pin is None else Snapshot(dispatcher, pin)
+
+
+def release_when_taken(dispatcher: Dispatcher, taken: Future[Any] | Promise[Any]) -> None:
+    """Release a pin that its caller no longer wants, as soon as the request for it succeeds."""
+
+    def release(_: object) -> None:
+        if taken.exception() is None and (pin := taken.result()) is not None:
+            release_pin(dispatcher, pin)
+
+    taken.add_done_callback(release)
 
 
 def release_pin(dispatcher: Dispatcher, pin: PinReplicas, shape: bytes = b"") -> None:

@@ -44,10 +44,10 @@ from crescando.errors import (
 from crescando.memory import host_memory
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas, PinTicket
+from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas
 from crescando.protocol.requests import Request
 from crescando.scopes import covers, merged
-from crescando.types import FULL_RING, KeyRange, Position, ProcessId
+from crescando.types import FULL_RING, KeyRange, ProcessId
 
 PAUSE_S = 2.0
 """A consumer that requests no page for this long has paused."""
@@ -67,8 +67,7 @@ class SnapshotPages:
     ) -> None:
         self._dispatcher, self._snapshot, self._timeout_s = dispatcher, snapshot, timeout_s
         pin = snapshot.replicas
-        holders = tuple(sorted({*pin.unconfirmed.copy(), *pin.holdings.copy()}))
-        self._ticket = ticket = PinTicket(pin.id, Position(pin.position), (), holders, pin.lease_s)
+        self._ticket = ticket = pin.ticket()
         parts = parts_of(pin, request)
         self._readers = [
             PartReader(dispatcher, ticket, each, request, timeout_s, is_stream=True) for each in parts

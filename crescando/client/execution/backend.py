@@ -17,7 +17,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
 from crescando.engine.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
-from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
+from crescando.protocol.pins import PinCommand, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, Fence, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
@@ -347,8 +347,8 @@ class Backend(Protocol):
         """Make the storage processes retain a table's changes for a feed; done when that is stable."""
         ...
 
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
-        """Pin a snapshot of the tables with these catalog ids; done when the pin is stable."""
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+        """Pin the tables with these catalog ids for any session; done when their replicas have confirmed."""
         ...
 
     def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:

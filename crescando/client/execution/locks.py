@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.promise import Promise, Waitable
-from crescando.client.futures.waiting import Steps, block, wait
+from crescando.client.futures.waiting import Steps, block, result_steps, wait
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
@@ -138,12 +138,6 @@ def _block_checking(awaited: Waitable, check: Callable[[], None]) -> None:
         woken = Promise()
 
 
-def result_steps(future: Future[T]) -> Steps[T]:
-    """Wait for a request, and return its result."""
-    yield future
-    return future.result()
-
-
 def table_of(catalog: Catalog, name: str) -> TableSchema:
     """Return a table by name, or raise `UnknownTableError`."""
     if name not in catalog:
@@ -218,23 +212,20 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> St
 
 def lock_steps(
     dispatcher: Dispatcher,
-    names: Iterable[str] | Callable[[Catalog], Mapping[str, Fence | None]],
+    fences: Callable[[Catalog], Mapping[str, Fence | None]],
     *,
     wants_rows: bool = True,
 ) -> Steps[Locked]:
     """Lock all tables at once, waiting while any is locked, and return their schemas as locked.
 
-    `names` may be a function of the catalog, which can narrow a lock to a fence. Closing the generator
+    `fences` names the tables, each with a fence or with None for the whole table. Closing the generator
     releases a lock that is granted later.
     """
-    fixed = {} if callable(names) else dict.fromkeys(names)
     while True:
-        lookup = dispatcher.unordered.backend.refresh_catalog()
-        yield lookup
-        catalog = lookup.result()
+        catalog = yield from result_steps(dispatcher.unordered.backend.refresh_catalog())
         schemas = [
             table_of(catalog, name) if fence is None else replace(catalog[name], pending=(), fence=fence)
-            for name, fence in (names(catalog) if callable(names) else fixed).items()
+            for name, fence in fences(catalog).items()
         ]
         try:
             return (yield from try_lock_steps(dispatcher, schemas))

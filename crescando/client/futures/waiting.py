@@ -12,10 +12,10 @@ from typing import Any, Generic, TypeVar
 
 from crescando._clock import time
 from crescando._signals import refuse_reentry
-from crescando._threads import refuse_wait
+from crescando._threads import Future, refuse_wait
 from crescando.client.futures import procedures
 from crescando.client.futures.eventloop import current_waits
-from crescando.client.futures.promise import Waitable
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.errors import DeadlineError, StatementError
 
 T = TypeVar("T")
@@ -91,6 +91,17 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     if not is_valid:
         raise StatementError(f"timeout_s must be between 0 and {TIMEOUT_S_MAX:.0f}, not {seconds!r}")
     return seconds
+
+
+def result_steps(future: Future[T] | Promise[T]) -> Steps[T]:
+    """Wait for a request, and return its result."""
+    yield future
+    return future.result()
+
+
+def completion_steps(*awaited: Waitable) -> Steps[None]:
+    """Wait until some requests are done, whether or not they succeed."""
+    yield from awaited
 
 
 def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], None] | None = None) -> T:

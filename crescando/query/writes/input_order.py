@@ -14,11 +14,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.catalog.constraints import Key, Unique
+from crescando.catalog.constraints import Unique
 from crescando.client.data.answer import Answer
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.claims import direction
 from crescando.client.execution.local_rows import hashable
+from crescando.client.integrity.key_changes import columns_of
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
@@ -50,11 +51,11 @@ class InputOrder:
         schema, conflict = insert.target.schema, insert.conflict
         keys = conflict.keys if conflict else ()
         update_key = keys[0] if conflict and conflict.action == "DO UPDATE" else None
-        self._key = None if update_key is None else _columns_of(update_key)
+        self._key = None if update_key is None else columns_of(update_key)
         self._computed = ComputedKey(update_key, schema) if isinstance(update_key, Unique) else None
 
         # Rows that agree in these look alike in the result, and a conflict skips none of them before another.
-        names = {each.column for each in returning} | {name for key in keys for name in _columns_of(key)}
+        names = {each.column for each in returning} | {name for key in keys for name in columns_of(key)}
         if any(schema.column(name).generated for name in names):
             names = set(schema.column_names)
         self._compared = [each for each in supplied if each.name in names and not each.generated]
@@ -133,10 +134,6 @@ class InputOrder:
             else:
                 lists.append(list(map(repr, values)) if each.type.is_float else values)
         return list(zip(*lists, strict=True)) if lists else [()] * n_rows
-
-
-def _columns_of(key: Key) -> tuple[str, ...]:
-    return key.columns if isinstance(key, Unique) else key
 
 
 def _without(values: Row, omitted: Sequence[int]) -> Row:

@@ -12,7 +12,6 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.outcome import WriteResult
 from crescando.errors import (
     DeadlineError,
-    LoadConflictError,
     TableChangedError,
     TransactionTooLargeError,
 )
@@ -74,17 +73,12 @@ class InsertLoad:
 
     def _into_fork(self) -> WriteResult:
         from crescando.transactions.forks.statement import ForkedChange
-        from crescando.transactions.forks.writes import duplicate_key
 
         require_writable(self.table)
         with large_change(self.run, self.table, takes_turn=True) as change:
             assert isinstance(change, ForkedChange)
-            fork = change.begin_load(self.table)
-            try:
-                with closing(change.load_locks()) as locks:
-                    return self._load(locks, fork, change.mark_sent)
-            except LoadConflictError as error:
-                raise duplicate_key(self.table, error) from None
+            with change.loading(self.table) as (fork, locks):
+                return self._load(locks, fork, change.mark_sent)
 
     def _load(
         self, locks: LoadLocks, schema: TableSchema, before_commit: Callable[[], None] = lambda: None

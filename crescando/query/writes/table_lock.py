@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.errors import DeadlockError, TableChangedError
 from crescando.query.execute.running import StatementRun
@@ -35,7 +35,7 @@ def locked_for_write(run: StatementRun, table: TableSchema) -> Iterator[None]:
         if isinstance(dispatcher, TransactionDispatcher):
             _lock_in_transaction(run, dispatcher, locks, table)
         else:
-            _wait(run, _after_earlier_writes(dispatcher))
+            _wait(run, completion_steps(dispatcher.order.barrier()))
             _wait(run, _lock(dispatcher, locks, table))
             if dispatcher.party is None:
                 # The write would be another party, and could queue behind a request that waits for this lock.
@@ -67,10 +67,6 @@ def _lock_in_transaction(
         flight.cancel()  # After a timeout, the transaction continues without the statement.
     if current != table:
         raise TableChangedError
-
-
-def _after_earlier_writes(session: Dispatcher) -> Steps[None]:
-    yield session.order.barrier()
 
 
 def _lock(dispatcher: Dispatcher, locks: TableLocks, table: TableSchema) -> Steps[list[TableSchema | None]]:

@@ -25,7 +25,7 @@ from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import conjuncts, is_total
-from crescando.transactions.buffer.layout import TableLayout, Values
+from crescando.transactions.buffer.layout import TableLayout, Values, condition
 from crescando.transactions.buffer.reads import digest_of
 
 
@@ -111,10 +111,12 @@ def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundChe
         kind = column.type
         if not kind.is_number and kind.descriptor.bounds:
             low, high = kind.descriptor.bounds
-            fits = _all([_test(">=", term, constant(low, kind)), _test("<=", term, constant(high, kind))])
-            return _test("not", _test("is_false", fits)) if column.nullable else fits
-        is_null = _test("is_null", _as_type(term, kind))
-        return _test("not", _test("is_null", is_null) if column.nullable else is_null)
+            fits = _all(
+                [condition(">=", term, constant(low, kind)), condition("<=", term, constant(high, kind))]
+            )
+            return condition("not", condition("is_false", fits)) if column.nullable else fits
+        is_null = condition("is_null", _as_type(term, kind))
+        return condition("not", condition("is_null", is_null) if column.nullable else is_null)
 
     columns, true = layout.schema.columns, constant(True)
     stored = [
@@ -130,7 +132,7 @@ def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundChe
         return _as_type(assigned.get(term.column, term), term.type)
 
     for check in checks:
-        stored.append(_test("not", on_new_row(check.is_violated, len(parameters))))
+        stored.append(condition("not", on_new_row(check.is_violated, len(parameters))))
         parameters += check.parameters
     # Conjuncts that cannot fail stay at the top level, where they select the access path.
     plain: list[Term] = []
@@ -139,8 +141,8 @@ def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundChe
         (plain if is_total(term) else fallible).append(term)
     is_accepted = _all(stored or [true])
     if fallible:
-        is_accepted = _test("case", _all(fallible), is_accepted, true)
-    is_rejected = _test("is_null", _test("or", is_accepted, constant(None)))
+        is_accepted = condition("case", _all(fallible), is_accepted, true)
+    is_rejected = condition("is_null", condition("or", is_accepted, constant(None)))
     return Guard(layout, _all([*plain, is_rejected]), tuple(parameters), write.ranges)
 
 
@@ -148,9 +150,5 @@ def _as_type(term: Term, kind: DataType) -> Term:
     return term if term.type is kind else Apply("cast", (term,), kind)
 
 
-def _test(op: str, *args: Term) -> Term:
-    return Apply(op, args, DataType.BOOL)
-
-
 def _all(terms: Sequence[Term]) -> Term:
-    return terms[0] if len(terms) == 1 else _test("and", *terms)
+    return terms[0] if len(terms) == 1 else condition("and", *terms)

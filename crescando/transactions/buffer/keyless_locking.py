@@ -52,7 +52,6 @@ class KeylessLockingOverlay(KeylessOverlay):
     """A large write that has no other path locks its rows, but is validated by its predicate."""
 
     locker: Locker
-    _truncation: Request | None = None
     _restricted: Request | None = None
     """The current write, if all the rows that it can match are local."""
 
@@ -237,11 +236,6 @@ class KeylessLockingOverlay(KeylessOverlay):
         """See `Overlay.rewrite`."""
         restricted = yield from self._restrict(delete, LockStrength.NO_KEY_UPDATE)
         return (yield from super().rewrite(restricted, transform))
-
-    def truncate(self, delete: Request) -> Steps[list[Count]]:
-        """See `Overlay.truncate`."""
-        self._truncation = delete
-        return super().truncate(delete)
 
     # The commit.
 

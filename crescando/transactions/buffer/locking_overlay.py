@@ -48,7 +48,6 @@ class LockingOverlay(KeyedOverlay):
     locker: Locker
     has_stored_rows = True
     """False if the transaction has created the table and buffers all its rows, so that it needs no lookup."""
-    _truncation: Request | None = None
     _rewritten: Request | None = None
     """The delete that only selects the rows of the current `rewrite`."""
 
@@ -408,11 +407,6 @@ class LockingOverlay(KeyedOverlay):
         """See `Overlay.rewrite`."""
         self._rewritten = delete
         return self._by_rows(delete, super().rewrite(delete, transform))
-
-    def truncate(self, delete: Request) -> Steps[list[Count]]:
-        """See `Overlay.truncate`."""
-        self._truncation = delete
-        return super().truncate(delete)
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         keys = [key for key, _ in self._insert_rows[id(request)]]

@@ -104,6 +104,8 @@ class Overlay:
 
     n_fetches = _n_inserted = 0
     is_partial = False
+    _truncation: Request | None = None
+    """The latest delete of `truncate`, which must not be restricted to the rows that it has found."""
 
     def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
         self.layout, self.reads, self.locker = layout, reads, locker
@@ -458,6 +460,7 @@ class Overlay:
 
     def truncate(self, delete: Request) -> Steps[list[Count]]:
         """Delete all rows, including any that others insert before the commit."""
+        self._truncation = delete
         return self.write([delete], False)
 
     def set_row(self, key: Any, row: Values | None) -> None:

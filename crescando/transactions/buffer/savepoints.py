@@ -94,7 +94,7 @@ class Savepoints:
         if work.draft is not None:
             work.draft.revert(savepoint.definitions, savepoint.marks, retained)
             if self._locker is not None and work.mode.is_read_committed:
-                work.draft.retain_reads({table for table, _ in self._locker.tables.copy()})
+                work.draft.rows.retain_reads({table for table, _ in self._locker.tables.copy()})
         if forks is not None:
             forks.end_statement()
         if work.used_table_locks is not None:

@@ -25,9 +25,9 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import Locked, interruptibly, result_steps, table_of
+from crescando.client.execution.locks import Locked, interruptibly, table_of
 from crescando.client.execution.preparation import can_fork
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, completion_steps, result_steps, wait
 from crescando.errors import (
     OUTDATED,
     ClosedError,
@@ -374,7 +374,7 @@ class Draft:
             assert fence is not None
             self._stage(fences={table.shared_id: replace(fence, forks=(*fence.forks, stored.id))})
         (sent,) = self._sender.send([guarded_write((), [fork_write(stored, table.id)])])
-        self._wait(each for each in [sent])
+        self._wait(completion_steps(sent))
         if isinstance(sent.exception(), StatementError) and not is_shared:
             return None  # The table has another layout in storage than in the private catalog.
         position_of(sent)
@@ -429,10 +429,6 @@ class Draft:
             self._release(is_hidden=False)
             self.rows.follow(overlays)
             self._release(is_hidden=True)
-
-    def retain_reads(self, tables: Container[int]) -> None:
-        """See `BufferedRows.retain_reads`."""
-        self.rows.retain_reads(tables)
 
     def _release(self, *, is_hidden: bool) -> None:
         """Drop the hidden tables, or unlock the entries, that are no longer needed."""
@@ -503,7 +499,7 @@ class Draft:
                 fences=tuple((fences or {}).items()),
             )
         with self._uninterrupted():
-            self._wait(_completion(staged))
+            self._wait(completion_steps(staged))
             if not isinstance(staged.exception(), RefusedError):
                 staged.result()
         after, stored = staged.result(), self.catalog.stored
@@ -585,10 +581,6 @@ class Draft:
             self._needs_release = False  # Only now, since an interrupted call is repeated.
             return request
         return None
-
-
-def _completion(future: Future[T]) -> Steps[None]:
-    yield future
 
 
 def _lost() -> ConflictError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -20,12 +20,17 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import with_statement
 from crescando.engine.guard import unguarded
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import rows_rejected
 from crescando.errors import (
     OUTDATED,
     ConflictError,
+    ConstraintError,
     CrescandoError,
+    LoadConflictError,
     ReadCancelledError,
     RefusedError,
+    RowsRejectedError,
     TableChangedError,
 )
 from crescando.locking.modes import LockMode
@@ -175,8 +180,9 @@ class ForkedChange(LargeChange):
             self.forks.retain(footprint.source_fences())
             self.forks.retain_selection(footprint.target, footprint.selection_fence(), keys)
 
-    def begin_load(self, table: TableSchema) -> TableSchema:
-        """Return the fork for a load through `dispatcher`."""
+    @contextmanager
+    def loading(self, table: TableSchema) -> Iterator[tuple[TableSchema, LoadLocks]]:
+        """Yield the fork and the row locks for a load through `dispatcher`."""
         for name in sorted({each.table for each in table.enforced if isinstance(each, ForeignKey)}):
             # Even a deferred key needs its parent at the commit, when the two could no longer take turns.
             while (parent := self._catalog().get(name)) and parent.fence and parent.fence.is_lasting:
@@ -188,11 +194,11 @@ class ForkedChange(LargeChange):
             kept = tuple(each for each in fork.constraints if each not in deferred)
             references = tuple(x for x in fork.referenced_by if x.table != fork.name or x.key not in deferred)
             fork = self._loaded = replace(fork, constraints=kept, referenced_by=references)
-        return fork
-
-    def load_locks(self) -> LoadLocks:
-        """Return the row locks for that load."""
-        return LoadLocks(self.dispatcher, self.check, self.locks, self._before_load)
+        try:
+            with closing(LoadLocks(self.dispatcher, self.check, self.locks, self._before_load)) as locks:
+                yield fork, locks
+        except LoadConflictError as error:
+            raise _duplicate_key(table, error) from None
 
     def _before_load(self, load: LoadPlan) -> None:
         if load.write == "upsert" or (load.rule == "keep" and self.is_serializable):
@@ -289,6 +295,18 @@ class ForkedChange(LargeChange):
         finally:
             self.dispatcher.draft = None  # Without the cycle, an abandoned transaction ends at once.
             del self._work
+
+
+def _duplicate_key(table: TableSchema, conflict: LoadConflictError) -> RowsRejectedError:
+    """Return the error that a buffered write raises in place of a load's."""
+    key = conflict.keys[0] if conflict.keys else ()
+    if table.is_constrained:
+        return ConstraintError(
+            "unique", table.name, table.key_name, table.declared_key, key, "already exists"
+        )
+    error = rows_rejected(table, None, 0, conflict.n_conflicts, key, Cause.DUPLICATE_KEY.message)
+    error.applied = "no"
+    return error
 
 
 def _require_rollback(work: ForkingOwner) -> None:

@@ -20,8 +20,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
-from crescando.client.execution.locks import interruptibly, result_steps
-from crescando.client.futures.waiting import Steps, wait
+from crescando.client.execution.locks import interruptibly
+from crescando.client.futures.waiting import Steps, result_steps, wait
 from crescando.client.locks.table import LockTable
 from crescando.errors import RefusedError, TableChangedError, is_contention
 from crescando.locking.modes import LockMode

@@ -10,16 +10,11 @@ from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.preparation import Preparation
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
-    ConstraintError,
-    LoadConflictError,
     MemoryFullError,
-    RowsRejectedError,
 )
 from crescando.protocol.commits import require_writable
 from crescando.protocol.requests import Request, WriteOutcome
@@ -88,37 +83,22 @@ def _load(change: ForkedChange, inserts: Sequence[Request], *, skips_duplicates:
     omits_required = any(not x.nullable and x.id not in shape.columns for x in table.columns)
     if write == "upsert" and (omits_required or table.referenced_by):
         raise UnmergeableError  # A load rejects single rows, and runs no referential actions.
-    fork = change.begin_load(table)
-    by_id = {each.id: each for each in fork.columns}
-    definitions = tuple(by_id[each] for each in shape.columns)
-    names, n_rows = [each.name for each in definitions], sum(map(rows_of, inserts))
-    load, part = begin_insertion(change.dispatcher, fork, names, change.left_s, write=write, rule=rule)
-    with load, part, closing(change.load_locks()) as locks:
-        locks.watch(part)
-        for each in inserts if n_rows > len(inserts) else coalesced(list(inserts)):
-            change.check()
-            columns = tuple(each.parameters)[: len(definitions)]
-            part._write_converted(TypedRows(rows_of(each), definitions, columns), change.left_s)
-        receipt = part.finish(change.left_s)
-        locks.lock_rows()
-        change.mark_sent()
-        try:
+    with change.loading(table) as (fork, locks):
+        by_id = {each.id: each for each in fork.columns}
+        definitions = tuple(by_id[each] for each in shape.columns)
+        names, n_rows = [each.name for each in definitions], sum(map(rows_of, inserts))
+        load, part = begin_insertion(change.dispatcher, fork, names, change.left_s, write=write, rule=rule)
+        with load, part:
+            locks.watch(part)
+            for each in inserts if n_rows > len(inserts) else coalesced(list(inserts)):
+                change.check()
+                columns = tuple(each.parameters)[: len(definitions)]
+                part._write_converted(TypedRows(rows_of(each), definitions, columns), change.left_s)
+            receipt = part.finish(change.left_s)
+            locks.lock_rows()
+            change.mark_sent()
             done = load.commit([receipt], change.left_s)
-        except LoadConflictError as error:
-            raise duplicate_key(table, error) from None
     return WriteOutcome(Position(done.position), (Count(FULL_RING, n_rows - done.kept, 0),))
-
-
-def duplicate_key(table: TableSchema, conflict: LoadConflictError) -> RowsRejectedError:
-    """Return the error that a buffered write raises in place of a load's."""
-    key = conflict.keys[0] if conflict.keys else ()
-    if table.is_constrained:
-        return ConstraintError(
-            "unique", table.name, table.key_name, table.declared_key, key, "already exists"
-        )
-    error = rows_rejected(table, None, 0, conflict.n_conflicts, key, Cause.DUPLICATE_KEY.message)
-    error.applied = "no"
-    return error
 
 
 def truncate_large(change: ForkedChange, tables: Sequence[TableSchema]) -> None:

@@ -15,7 +15,7 @@ from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import KeyChanges, columns_of
 from crescando.engine.statement.shape import Column
@@ -70,7 +70,7 @@ class LoadLocks:
     def lock_table(self, name: str) -> None:
         """Take the table lock of a write. The caller looks up the table's definition afterwards."""
         if self._holder is not None:
-            self._wait(self._after_earlier_writes())
+            self._wait(completion_steps(self._session.order.barrier()))
             self._wait(self._lock_table(name, LockMode.ROW_EXCLUSIVE))
 
     def watch(self, part: StagedPart) -> None:
@@ -108,9 +108,6 @@ class LoadLocks:
     def _wait(self, steps: Steps[T]) -> T:
         with outside_pool():
             return interruptibly(steps, self._check, self._session.backend.flush)
-
-    def _after_earlier_writes(self) -> Steps[None]:
-        yield self._session.order.barrier()
 
     def _lock_table(self, name: str, mode: LockMode) -> Steps[TableSchema | None]:
         return self._tables.acquire_current(self.dispatcher.catalog, name, mode, is_load=True)

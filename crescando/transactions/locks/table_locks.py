@@ -10,8 +10,7 @@ from collections.abc import Callable, Container
 from contextlib import closing
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import result_steps
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import Steps, result_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable

@@ -34,7 +34,7 @@ from crescando.client.execution.locks import (
     locked_table,
 )
 from crescando.client.execution.preparation import Preparation, can_fork
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
@@ -308,12 +308,13 @@ class Merge:
                 sent = change.submit(guarded_write((), writes))
                 position = position_of(sent)
             except Exception as error:
+                is_stored = is_sent and may_have_applied(error)
                 with suppress(Exception):
-                    change.wait(_all(claims.settle(is_stored=is_sent and may_have_applied(error))))
+                    change.wait(completion_steps(*claims.settle(is_stored=is_stored)))
                 if isinstance(error, SchemaChanged | ConflictError):  # It has lost a lock, or met a load.
                     raise RefusedError(OUTDATED) from None
                 raise
-            change.wait(_all(claims.settle(is_stored=True)))
+            change.wait(completion_steps(*claims.settle(is_stored=True)))
         n_written, n_staged = (
             sum(x.affected for x in sent.result().counts),
             sum(x.staged.n_rows for x in staged),
@@ -321,10 +322,6 @@ class Merge:
         if n_written != n_staged:
             raise InvariantError(f"the merge at position {position} wrote {n_written:,} of {n_staged:,} rows")
         return position
-
-
-def _all(promises: Collection[Any]) -> Steps[None]:
-    yield from promises
 
 
 def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[Merge], T]) -> tuple[int, T]:

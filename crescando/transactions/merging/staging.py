@@ -13,8 +13,8 @@ from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import TypedRows
-from crescando.client.execution.locks import UNLOCK_TIMEOUT_S, result_steps
-from crescando.client.futures.waiting import wait
+from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
+from crescando.client.futures.waiting import result_steps, wait
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, RowsRejectedError
 from crescando.expressions.expression import col

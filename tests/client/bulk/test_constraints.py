@@ -1,5 +1,6 @@
 """Bulk loads into tables with constraints and defaults."""
 
+import dataclasses
 import random
 import subprocess
 import sys
@@ -83,6 +84,10 @@ def rows(store, table):
 
 def is_locked(store, table):
     return store.table_nowait(table).result().schema.locked_by is not None
+
+
+def commit_under(load, receipts, locked_version):
+    return dataclasses.replace(load._commit_of(receipts), locked_version=locked_version)
 
 
 def test_defaults_and_identity_fill_omitted_columns(store):
@@ -299,7 +304,7 @@ def test_a_commit_without_validation_is_refused(store):
         (None, "upgrade"),
     ):
         with pytest.raises(RefusedError, match=message):
-            wait(begun._commit_steps(*begun._winners(receipts), lock), 10, what="the commit")
+            wait(begun._commit_steps(commit_under(begun, receipts, lock)), 10, what="the commit")
     assert rows(store, "child") == []
 
 
@@ -316,7 +321,7 @@ def test_a_new_rule_aborts_an_open_load(store, change, is_sealed):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, a INT)")
     begun, receipts = staged(store, "t", {"id": [1, 2, 3], "a": [1, 1, None]})
     if is_sealed:
-        wait(begun._run_step("seal", *begun._winners(receipts), 0), 10, what="the seal")
+        wait(begun._run_step("seal", begun._commit_of(receipts)), 10, what="the seal")
     store.sql(f"ALTER TABLE t {change}")
     with pytest.raises(LoadGoneError):
         begun.commit(receipts)
@@ -356,8 +361,10 @@ def test_foreign_keys_of_every_type_are_compared_by_value(store, monkeypatch, li
 def test_a_driver_that_ends_after_sealing_frees_its_lock_and_keys(store):
     driver = store.session("driver")
     begun, receipts = staged(driver, "child", {"id": [1], "tag": ["x"]})
-    held = wait(lock_steps(driver._dispatcher, ["child", "parent"]), 10, what="the lock")
-    wait(begun._run_step("seal", *begun._winners(receipts), held["child"].version), 10, what="the seal")
+    held = wait(
+        lock_steps(driver._dispatcher, lambda _: {"child": None, "parent": None}), 10, what="the lock"
+    )
+    wait(begun._run_step("seal", commit_under(begun, receipts, held["child"].version)), 10, what="the seal")
     other, theirs = staged(store, "child", {"id": [1], "tag": ["y"]}, rule="keep")
     waiting = other.commit_nowait(theirs)
     driver.close()

@@ -10,5 +10,7 @@ from crescando.client.futures.waiting import wait
 def locked(dispatcher, names, timeout_s):
     """Lock tables for a ``with`` block, which receives their schemas as locked."""
     dispatcher.home.order.drain(seconds := timeout_s or dispatcher.timeout_s)
-    with holding(dispatcher, wait(lock_steps(dispatcher, names), seconds, what="the lock")) as schemas:
+    with holding(
+        dispatcher, wait(lock_steps(dispatcher, lambda _: dict.fromkeys(names)), seconds, what="the lock")
+    ) as schemas:
         yield schemas
