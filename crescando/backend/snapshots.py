@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from crescando._threads import Future
 from crescando.backend.out_of_band import OutOfBandRequests
-from crescando.client.futures.promise import Promise
+from crescando.client.futures.promise import Promise, then
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import (
@@ -76,10 +76,20 @@ class SnapshotRequests(OutOfBandRequests):
         """Do nothing, since only a shared directory is handed over."""
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
-        """Pin tables for the holders of a ticket."""
+        """Pin tables for the holders of a ticket; the message's sequence number identifies the pin."""
+        pins: list[PinId] = []
+        stable = self.order(Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number)))
+        return then(stable, lambda _: PinReplicas(pins[-1], lease_s))
+
+    def confirm_pin(self, pin: PinReplicas) -> Future[PinReplicas | None]:
+        """Collect the holders of a result of `pin`."""
         done: Future[PinReplicas | None] = Future()
-        self._order_pin(Pin(tables, lease_s), done, is_paged=True)
-        return cast("Future[PinReplicas]", done)  # An engine without pins refuses this kind.
+
+        def confirm() -> None:
+            _Confirmation(self, pin, done, is_paged=True).on_stable()
+
+        self._schedule(confirm, done, needs_leader=False)
+        return done
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin one table, or the rows that a load has staged for it, for a single caller."""
@@ -120,8 +130,7 @@ class SnapshotRequests(OutOfBandRequests):
         attempts: list[_Confirmation] = []
 
         def on_numbered(number: int) -> None:
-            pin_id = PinId(self.core.me, number)
-            pin = PinReplicas(pin_id, message.lease_s, is_transactional=message.is_transactional)
+            pin = PinReplicas(PinId(self.core.me, number), message.lease_s, is_transactional=True)
             attempts.append(_Confirmation(self, pin, done, is_paged=is_paged))
 
         def on_stable(reply: Completion) -> None:
@@ -178,8 +187,9 @@ class SnapshotRequests(OutOfBandRequests):
 class _Confirmation:
     """Asks the storage processes what they hold of a pin, and completes `done` once every range is held.
 
-    Later replies add further replicas. A pin does not become stable while a process hangs, so if the client
-    has a suspect, it asks the others before then: a process that holds the pin proves that it is in the log.
+    Later replies add further replicas to a transaction's pin. A pin does not become stable while a process
+    hangs, so if the client has a suspect, it asks the others before then: a process that holds the pin proves
+    that it is in the log. A ticket cannot gain replicas, so its pin is confirmed only once it is stable.
     A pin that `is_paged` needs no holder that accepts ordinary reads.
     """
 
@@ -198,7 +208,8 @@ class _Confirmation:
         """Ask for the holders, all of which have now received the pin."""
         self._timer.cancel()
         self._is_stable = True
-        self._deadline_s = self._agenda.now_s() + self._backend.core.limits.give_up_s
+        if self._pin.is_transactional:  # The caller of any other releases it at its own deadline.
+            self._deadline_s = self._agenda.now_s() + self._backend.core.limits.give_up_s
         if not self._done.done():
             self.ask()
         elif self._pin.n_references > 0:
@@ -254,6 +265,7 @@ class _Confirmation:
             return
         elif (
             self._is_refused
+            or pin.n_references <= 0
             or self._backend.process != pin.id.client
             or self._agenda.now_s() >= self._deadline_s
         ):

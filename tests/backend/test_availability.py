@@ -14,6 +14,7 @@ from crescando.client.futures import workers
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.engine.scan import ScanEngine
 from crescando.errors import DeadlineError, OperationError, PredicateError, ReadLostError, UnknownTableError
+from crescando.protocol.pins import ReleasePin
 from crescando.roles.client import session_writes
 from crescando.spec import ClusterSpec
 from crescando.testing.harness.blocking import current_call
@@ -440,3 +441,29 @@ def test_outage_is_never_reported_as_a_missing_object(new_site, how):
     assert not wrong, "\n".join(f"{name}: {each!r}" for name, each in wrong.items())
     with pytest.raises(PredicateError):
         site.sql("SELECT FROM WHERE")
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_pin_beside_a_hanging_replica_names_all_others(new_site, seed):
+    site = new_site(seed=seed, storages=3, replication=3)
+    site.world.network._delay_s = (0.001, 0.03)
+    site.hang()
+    for _ in range(20):
+        pinned = site.call(lambda: site.store.pin("flights"))
+        assert min(len(part.owners) for part in pinned.parts("flights")) >= 2
+
+
+def test_a_pin_that_times_out_names_the_missing_replica_and_is_released(new_site, monkeypatch):
+    site, released, send = new_site(storages=2, replication=1), [], SimulatedBackend._send_to
+
+    def record(backend, process, make_message, callback):
+        if isinstance(getattr(make_message(0), "question", None), ReleasePin):
+            released.append(process)
+        send(backend, process, make_message, callback)
+
+    monkeypatch.setattr(SimulatedBackend, "_send_to", record)
+    site.cut_off(site.victim)
+    with pytest.raises(DeadlineError, match=f"no response from {site.victim}"):
+        site.call(lambda: site.store.pin("flights", timeout_s=2))
+    site.pass_time(0.1)
+    assert set(released) - {site.victim}

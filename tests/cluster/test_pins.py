@@ -217,7 +217,7 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
 def test_a_pin_without_a_confirmation_reports_that(monkeypatch):
     with with_counters(storages=2, replication=2) as store:
         monkeypatch.setattr(store._dispatcher.backend, "_send_to", lambda *_: None)
-        with pytest.raises(DeadlineError, match="a replica of every key range"):
+        with pytest.raises(DeadlineError, match="confirm the pin: no response from storage/"):
             store.pin("counters", timeout_s=2.0)
         monkeypatch.undo()
 

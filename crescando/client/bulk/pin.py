@@ -243,11 +243,16 @@ def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline:
 
 def _try_to_pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
     backend = dispatcher.backend
-    # The leader also names the processes that have joined since this client last asked.
-    storages, taken = backend.holders(), backend.pin(ids, lease_s)
+    taken = backend.pin(ids, lease_s)
     try:
-        members = deadline.wait(storages)
-        replicas = deadline.wait(taken, "the confirmation of the pin by a replica of every key range")
+        replicas, members = deadline.wait(taken), deadline.wait(backend.holders())
+        if not is_done_within(confirmed := backend.confirm_pin(replicas), deadline.left_s()):
+            missing = ", ".join(str(each) for each in members if each not in replicas.holdings)
+            raise DeadlineError(
+                "timed out waiting for a replica of every range to confirm the pin: "
+                + (f"no response from {missing}" if missing else replicas.reason)
+            )
+        confirmed.result()
         holdings, schemas = replicas.holdings.copy(), replicas.tables
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
@@ -354,8 +359,8 @@ class _Deadline(Deadline):
         super().__init__(checked_timeout(timeout_s, dispatcher.timeout_s))
         self._what = what
 
-    def wait(self, future: Future[T], what: str = "") -> T:
-        return wait(result_steps(future), self.left_s(), what=what or self._what)
+    def wait(self, future: Future[T]) -> T:
+        return wait(result_steps(future), self.left_s(), what=self._what)
 
 
 def _broadcast(

@@ -348,7 +348,11 @@ class Backend(Protocol):
         ...
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
-        """Pin the tables with these catalog ids for any session; done when their replicas have confirmed."""
+        """Pin the tables with these catalog ids for any session; done when the pin is stable."""
+        ...
+
+    def confirm_pin(self, pin: PinReplicas) -> Future[Any]:
+        """Add the holders to such a pin; done when every range has one, unless it is released before."""
         ...
 
     def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
