@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from crescando.expressions.expression import Call, Expr, InList
 from crescando.query.cut.batches import BoundRead
 from crescando.query.cut.fragments import read_of
@@ -15,6 +17,7 @@ from crescando.query.logical.building import selecting
 from crescando.query.rewrite.pushdown import local_tests
 from crescando.query.typer import Typing
 from crescando.sql.tree import COMPARISON_SYMBOLS
+from crescando.transactions.versions import is_equivalent
 
 _GUESSED_SHARE = 0.1
 """The share of the rows that pass a test which is too expensive to count."""
@@ -61,11 +64,16 @@ class Estimator:
     def _count(self, scan: plan.Scan, tests: Sequence[Expr]) -> BoundRead:
         location = self._location
         count = plan.Aggregation("count", [], False, None, [], [], None, False)
-        rows = walk.filtered(scan, list(map(walk.without_aliases, tests)), location)
+        rows = walk.filtered(self._current(scan), list(map(walk.without_aliases, tests)), location)
         query = selecting(
             plan.GroupBy(rows, [], [count], location), [plan.Reference(count, location)], location
         )
         return BoundRead(read_of(self._context, query, Typing(self._values))[0], self._values)
+
+    def _current(self, scan: plan.Scan) -> plan.Scan:
+        """Bind a scan to the version outside the transaction, which a fence may have raised."""
+        table = self._context.dispatcher.root.catalog().get(scan.schema.name)
+        return replace(scan, schema=table) if is_equivalent(scan.schema, table) else scan
 
     def estimate(self, counts: Iterator[int]) -> Estimate:
         """Consume the results of `reads`. Each row of the largest table is assumed to have one partner."""

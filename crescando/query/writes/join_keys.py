@@ -22,8 +22,9 @@ from crescando.query.writes.one_position import Plans, on_one_state
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.write_paths import LISTED_ROWS
 
-KEYS_MAX = 4096
+KEYS_MAX = LISTED_ROWS
 """The number of keys up to which they filter the written table."""
 
 

@@ -1,0 +1,45 @@
+"""A joined write conflicts only with writes to the rows that it joins."""
+
+import pytest
+
+import crescando
+from crescando.transactions.write_paths import LARGE_ROWS
+
+N_ROWS = 6 * LARGE_ROWS
+N_JOINED = LARGE_ROWS - 1
+
+UPDATE = "UPDATE item SET n = n + 1 FROM numbers WHERE id = k AND k BETWEEN {low} AND {high}"
+MERGE = (
+    "MERGE INTO item USING (SELECT k FROM numbers WHERE k BETWEEN {low} AND {high}) AS s ON id = k "
+    "WHEN MATCHED THEN UPDATE SET n = n + 1"
+)
+
+pytestmark = pytest.mark.real_thresholds
+
+
+@pytest.fixture
+def store():
+    with crescando.open(atomic_statements=True) as store:
+        store.sql("CREATE TABLE item (id BIGINT PRIMARY KEY, n BIGINT)")
+        store.sql("CREATE TABLE numbers (k BIGINT PRIMARY KEY)")
+        store.table("item").insert({"id": list(range(N_ROWS)), "n": [0] * N_ROWS}).result()
+        store.table("numbers").insert({"k": list(range(2 * N_ROWS))}).result()
+        yield store
+
+
+@pytest.mark.parametrize("statement", [UPDATE, MERGE], ids=["update", "merge"])
+def test_after_a_large_write_that_the_snapshot_does_not_see(store, statement):
+    with store.begin(isolation="repeatable read") as transaction:
+        transaction.sql("UPDATE item SET n = 1 WHERE id = 0")
+        store.sql(UPDATE.format(low=4 * LARGE_ROWS, high=N_ROWS))
+        transaction.sql(statement.format(low=1, high=N_JOINED))
+    assert store.sql("SELECT sum(n) FROM item").rows() == [(1 + 2 * LARGE_ROWS + N_JOINED,)]
+
+
+def test_the_largest_buffered_update_reads_only_its_keys(store):
+    store.sql(f"DELETE FROM numbers WHERE k >= {N_JOINED}")
+    with store.begin(isolation="repeatable read") as transaction:
+        transaction.sql("UPDATE item SET n = 1 WHERE id = 0")
+        transaction.sql("UPDATE item SET n = n + 1 FROM numbers WHERE id = k")
+        store.sql(f"UPDATE item SET n = 1 WHERE id = {N_ROWS - 1}")
+    assert store.sql("SELECT sum(n) FROM item").rows() == [(N_JOINED + 2,)]
