@@ -21,10 +21,10 @@ from crescando.query.logical.volatility import is_repeatable
 from crescando.query.writes.one_position import Plans, on_one_state
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
+from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.write_paths import LISTED_ROWS
 
-KEYS_MAX = LISTED_ROWS
+KEYS_MAX = write_paths.LISTED_ROWS
 """The number of keys up to which they filter the written table."""
 
 
