@@ -10,7 +10,7 @@ So does a key that a partitioner rejects: it then matches no row, and a failing 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Collection
 from fractions import Fraction
 from typing import Any
 
@@ -194,7 +194,7 @@ def _comparison(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) ->
         return None
     constant = parameters[right.index]
     if right.many:
-        return op, tuple(number_of(right.type, each) for each in constant)
+        return op, tuple(number_of(right.type, x) for x in constant) if right.type.is_decimal else constant
     return op, number_of(right.type, constant)
 
 
@@ -245,14 +245,18 @@ def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
     return key_constant(kind, number_of(kind, bound))
 
 
-def _point_ranges(schema: TableSchema, constants: Iterable[Any]) -> Ranges:
-    """Return a single-position range for each constant that the partition key can equal."""
-    kind = schema.column(schema.partition_key).type
-    folded = {key_constant(kind, constant) for constant in constants} - {None}
-    if not folded:
-        return ()
-    if len(folded) <= _SCALAR_KEYS_MAX:
-        points = sorted(set(map(position_function(schema), folded)))
-    else:
-        points = np.unique(positions_of(schema, list(folded))).tolist()
+def _point_ranges(schema: TableSchema, constants: Collection[Any]) -> Ranges:
+    """Return ranges that cover the position of each constant that the partition key can equal."""
+    keys = _key_constants(schema.column(schema.partition_key).type, constants)
+    if len(keys) > _SCALAR_KEYS_MAX:
+        return ranges_of_positions(positions_of(schema, keys))
+    points = sorted(set(map(position_function(schema), keys)))
     return tuple(map(KeyRange, points, points))
+
+
+def _key_constants(kind: DataType, constants: Collection[Any]) -> list[Any]:
+    """Return the results of `key_constant` other than None. A join can supply millions of integers."""
+    are_integers = kind.is_integer and set(map(type, constants)) == {int}
+    if are_integers and None not in (key_constant(kind, min(constants)), key_constant(kind, max(constants))):
+        return list(constants)
+    return list({key_constant(kind, constant) for constant in constants} - {None})

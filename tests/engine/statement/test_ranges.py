@@ -218,3 +218,14 @@ def test_huge_predicates_are_walked_without_trouble() -> None:
     test = Apply("=", (KEY, Parameter(0, INT64)), DataType.BOOL)
     wide = Apply("or", (test,) * 5_000, DataType.BOOL)
     assert len(key_ranges(table(), wide, (5,))) == 1
+
+
+@pytest.mark.parametrize("extra", [(), (None,), (1 << 40,), (-(1 << 40), None)])
+def test_long_list_of_integers_covers_each_key_that_fits(extra):
+    schema = TableSchema("t", (ColumnDef("k", DataType.INT32, id=0),), partition_key="k")
+    where = Apply("in", (ColumnRef(0, DataType.INT32), Parameter(0, INT64, many=True)), DataType.BOOL)
+    keys = tuple(range(-500, 500, 3))
+    ranges = key_ranges(schema, where, (keys + extra,))
+    check_form(ranges)
+    assert ranges == key_ranges(schema, where, (keys,)) != (FULL_RING,)
+    assert all(any(inside(position_of(schema, key), each) for each in ranges) for key in keys)
