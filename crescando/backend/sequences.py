@@ -26,7 +26,7 @@ from crescando._threads import Future, new_mutex
 from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import Sequence, bounds_of
-from crescando.client.execution.claims import Claim
+from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.protocol.requests import SchemaChanged

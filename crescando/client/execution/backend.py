@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from crescando._threads import Future
 from crescando.catalog.jobs import JobWrite
@@ -46,6 +46,17 @@ class OperationFuture(Protocol):
 def reported_number(operation: OperationFuture) -> int:
     """Return the sequence number for a handle, which must not change when a held operation is sent."""
     return getattr(operation, "held_number", 0) or operation.number
+
+
+class Claim(NamedTuple):
+    """A tentative advance of a counter; see `claims`.
+
+    `settle` takes the furthest value that was stored, if any. Its promise completes when the rest has been
+    returned, and never fails.
+    """
+
+    values: Promise[range]
+    settle: Callable[[int | None], Promise[None]]
 
 
 class Backend(Protocol):
@@ -274,6 +285,14 @@ class Backend(Protocol):
         The promise is already done if the store's reserve suffices. It fails with `SchemaChanged` if the
         column is gone or, with `is_exact`, if the table is found to have a newer version.
         """
+        ...
+
+    def claim_values(self, schema: TableSchema, column: ColumnDef, n: int, beyond: int) -> Claim:
+        """Like `take_values`, but tentative if `beyond` is ahead of the counter."""
+        ...
+
+    def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
+        """Return the last value that the store has issued and the last that it has reserved, if known."""
         ...
 
     def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:

@@ -7,12 +7,12 @@ client then fails. It *settles* the claim once its outcome is known, which retur
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, cast
+from typing import NamedTuple, cast
 
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Backend
+from crescando.client.execution.backend import Backend, Claim
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
@@ -20,29 +20,6 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column, ColumnRef, Returned, Row
 from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import ColumnDef, TableSchema
-
-
-class Claim(NamedTuple):
-    """A tentative advance of a counter.
-
-    `settle` takes the furthest value that was stored, if any. Its promise completes when the rest has been
-    returned, and never fails.
-    """
-
-    values: Promise[range]
-    settle: Callable[[int | None], Promise[None]]
-
-
-class ClaimingBackend(Backend, Protocol):
-    """The methods of a backend for claims."""
-
-    def claim_values(self, schema: TableSchema, column: ColumnDef, n: int, beyond: int) -> Claim:
-        """Like `Backend.take_values`, but tentative if `beyond` is ahead of the counter."""
-        ...
-
-    def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
-        """Return the last value that the store has issued and the last that it has reserved, if known."""
-        ...
 
 
 class SuppliedKey(NamedTuple):
@@ -145,7 +122,7 @@ class Claims:
     def __init__(
         self, backend: Backend, keys: Iterable[SuppliedKey], current: CurrentValues | None = None
     ) -> None:
-        self._backend = cast("ClaimingBackend", backend)
+        self._backend = backend
         if current is not None:
             keys = (each for each in keys if current.may_advance(each.schema, each.column))
         self.keys = [each for each in keys if not self._is_covered(each, is_issued=True)]

@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import cast
 
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Backend
-from crescando.client.execution.claims import (
-    Claim,
-    ClaimingBackend,
-    furthest,
-    furthest_of,
-    identities_of,
-    values_of,
-)
+from crescando.client.execution.backend import Backend, Claim
+from crescando.client.execution.claims import furthest, furthest_of, identities_of, values_of
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -49,7 +41,7 @@ class Generation:
         writes: Sequence[Request],
         earlier: Mapping[int, int] | None = None,
     ) -> None:
-        self._backend, self._writes = cast("ClaimingBackend", backend), writes
+        self._backend, self._writes = backend, writes
         self._wanted: list[tuple[int, TableSchema, ColumnDef, int, int | None]] = []
         self._promises: list[Promise[range]] | None = None
         self._claims: list[tuple[ColumnDef, Claim]] = []
