@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from operator import attrgetter
@@ -80,6 +80,10 @@ class Holder:
     def record(self, name: Name, strength: LockStrength) -> None:
         """Add a lock to `held`."""
         self.held[name] = strength
+
+    def record_new(self, locks: dict[Name, LockStrength]) -> None:
+        """Add locks on names that it does not hold to `held`."""
+        self.held.update(locks)
 
     def record_table(self, table: int, mode: LockMode) -> None:
         """Add a lock to `tables`."""
@@ -279,6 +283,12 @@ class LockQueues:
         if not name[-1]:
             self.gates[name[0]] = name
         self.holders[name][holder] = strength
+
+    def take_free(self, holder: Holder, names: Sequence[Name], strength: LockStrength) -> None:
+        """Like `take`, for keys of one table that have no holder."""
+        holder.record_new(locks := dict.fromkeys(names, strength))
+        self.counts[names[0][0]] += len(locks)
+        self.holders.update({name: {holder: strength} for name in locks})
 
     def take_table(self, holder: Holder, table: int, mode: LockMode) -> None:
         """Like `take`, for a table."""

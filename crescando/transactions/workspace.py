@@ -309,7 +309,7 @@ class Workspace:
         """Wait until the borrowed rows are committed; raise `ConflictError` if they never will be."""
         if not (yield from locker.await_lenders()):
             for each in list(self.overlays.values()):
-                if isinstance(each, LockingOverlay) and each.has_locked_rows:
+                if isinstance(each, LockingOverlay):
                     yield from self._validate_rows(each)
         locker.lenders = []
 
@@ -379,7 +379,7 @@ class Workspace:
             and new.id == old.id
             and (new.name != old.name or _identity(new) == _identity(old))
         )
-        if not is_kept and self.used_enforcement is not None and self.used_enforcement.has_pending(old.name):
+        if not is_kept and self.used_enforcement and self.used_enforcement.deferred.has_pending(old.name):
             raise StatementError(
                 f'cannot change table "{old.local_name}" because it has pending trigger events; '
                 "run SET CONSTRAINTS ALL IMMEDIATE first",

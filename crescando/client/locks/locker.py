@@ -15,7 +15,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -248,6 +248,12 @@ class Locker(Requester):
         if self.table.implicit:
             for each in self.table.implicit_besides(self, name[0]):
                 each.on_locked(name)
+
+    def record_new(self, locks: dict[Name, LockStrength]) -> None:
+        """See `Holder.record_new`. No other transaction may have implicit locks in the table."""
+        self._undo.extend(zip(repeat(self.held), locks, repeat(None)))
+        self.held.update(locks)
+        self.table.writers[self] = None
 
     def record_table(self, table: int, mode: LockMode) -> None:
         """See `Holder.record_table`."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from crescando._clock import time
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.foreign import locks_of_others
 from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
@@ -31,6 +32,9 @@ from crescando.types import ProcessId
 
 ATTEMPT_MAX = 2048
 """The names in one request to the manager, whose router serves nothing else meanwhile."""
+
+TOGETHER_MIN = 8 * ATTEMPT_MAX
+"""So many names are not sent to the manager if they are free. Other clients then ask before each lock."""
 
 RELEASE_S = 1.0
 """How long NOWAIT and SKIP LOCKED wait for a holder's client to show that it has sent all its releases."""
@@ -160,6 +164,9 @@ class Requester(ClientHolder):
         A busy name ends it, unless it `skips`. If the result `is_final`, so that the application sees it, a
         release that another client has yet to send does not count as busy.
         """
+        wants_many = len(names) >= TOGETHER_MIN and (n_wanted is None or n_wanted >= len(names))
+        if wants_many and (yield from self._take_together(names, strength)):
+            return list(range(len(names)))
         taken: list[int] = []
         for start in range(0, len(names), ATTEMPT_MAX):
             part = names[start : start + ATTEMPT_MAX]
@@ -211,6 +218,47 @@ class Requester(ClientHolder):
                     break
         return taken
 
+    def _take_together(self, names: Sequence[Name], strength: LockStrength) -> Steps[bool]:
+        """Lock many keys of one table if none has a holder; otherwise return False without those locks.
+
+        The manager records only a marker for them, as for implicit locks. It precedes the locks, and the
+        final search for other holders follows them, so that at least one of two rivals sees the other.
+        """
+        table = names[0][0]
+        if self.is_weak or self.is_lasting or not (yield from self._are_free_elsewhere(names)):
+            return False
+        if is_central := self.is_central(table):
+            yield from self.acquire(marker_of(table), LockStrength.KEY_SHARE)
+        for start in range(0, len(names), LOCKS_PER_CLAIM):
+            guard.check()
+            claim_locks(len(self.held))
+            if not self._take_here(names[start : start + LOCKS_PER_CLAIM], strength, has_marker=is_central):
+                self.weaken(dict.fromkeys(names[:start]))
+                return False
+        if is_central and not (yield from self._are_free_elsewhere(names)):
+            self.weaken(dict.fromkeys(names))
+            return False
+        return True
+
+    def _take_here(self, names: Sequence[Name], strength: LockStrength, *, has_marker: bool) -> bool:
+        queues, table = self._queues, names[0][0]
+        with self.table.mutex:
+            if self._is_closed or queues.gates or self.table.implicit_besides(self, table):
+                return False
+            if (self.is_central(table) and not has_marker) or not queues.holders.keys().isdisjoint(names):
+                return False
+            queues.take_free(self, names, strength)
+            return True
+
+    def _are_free_elsewhere(self, names: Sequence[Name]) -> Steps[bool]:
+        """Return whether no other transaction that the manager knows can hold one of some names."""
+        if (reply := (yield from self._try_centrally(Trial(self, names[0][0], [], n_wanted=0)))) is None:
+            return True
+        if reply.examiners:
+            return False
+        locks = yield from locks_of_others(self, names[0][0])
+        return not locks or locks.keys().isdisjoint(names)
+
     def _try_centrally(self, trial: Trial) -> Steps[Granted | None]:
         """Return the manager's reply, or None if the client can decide the trial itself."""
         with self.table.mutex:
@@ -246,6 +294,10 @@ class Requester(ClientHolder):
 
     def acquire_all(self, names: Sequence[Name], strength: LockStrength) -> Steps[dict[Name, LockedRow]]:
         """Like `acquire`, for names of one table, in order."""
+        if len(names) >= TOGETHER_MIN:
+            names = [each for each in names if self.held.get(each, -1) < strength] if self.held else names
+            if len(names) >= TOGETHER_MIN and (yield from self._take_together(names, strength)):
+                return {}
         passed, n_locked = {}, 0
         while n_locked < len(names):
             guard.check()
@@ -372,7 +424,8 @@ class Requester(ClientHolder):
         """Undo `hold_implicit`."""
         with self.table.mutex:
             self.table.drop_implicit(self, [table])
-        self.weaken({marker_of(table): None})
+        if len(self.held) < TOGETHER_MIN:  # Otherwise the marker may also stand for ordinary locks.
+            self.weaken({marker_of(table): None})
 
     def receive(self, name: Name, strength: LockStrength) -> bool:
         """Make an implicit lock explicit, if it is new and free here. The caller holds the mutex."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import cached_property
+from itertools import chain, repeat
 from typing import Any
 
 import numpy as np
@@ -121,8 +122,12 @@ class LockedRows:
             if not rows:
                 return answer, []
             chosen, held = self._lock(run, rows, None)
-            requested = _parts(rows[at] for at in chosen)
-            answer, rows = self._read(run, values, None)
+            earlier, answer = answer, self._limited.run(run, ParamValues({**values, _LIMIT: None}))
+            is_locked = len(rows) == len(earlier) and len(held) == len(chosen) * len(self._tables)
+            has_moved = any(each.commits for each in trails)
+            if is_locked and not has_moved and self._identities(answer) == self._identities(earlier):
+                return answer, chosen
+            requested, rows = _parts(rows[at] for at in chosen), self._rows_of(answer)
             expected = {
                 (number, identity)
                 for number, trail in enumerate(trails)
@@ -195,6 +200,9 @@ class LockedRows:
         columns = iter(answer._columns[self._width :])
         return [(table, [next(columns) for _ in table.columns]) for table in self._tables]
 
+    def _identities(self, answer: Answer) -> list[list[Any]]:
+        return [each.to_list() for each in answer._columns[self._width :]]
+
     def _read(self, run: StatementRun, values: ParamValues, limit: int | None) -> tuple[Answer, list[Row]]:
         answer: Answer = self._limited.run(run, ParamValues({**values, _LIMIT: limit}))
         return answer, self._rows_of(answer)
@@ -214,14 +222,19 @@ class LockedRows:
 def stored_rows(tables: Mapping[int, LockedTable], columns: Sequence[Column]) -> list[Row]:
     """Return the rows to lock, given the `LockedTable.columns` of some numbered tables."""
     claim_rows(len(columns[0]), len(tables))
-    rows: list[list[StoredRow]] = [[] for _ in range(len(columns[0]))]
+    by_table = []
     for number, table in tables.items():
-        identities = _tuples(columns[: len(identity_columns(table.schema))])
-        for row, identity in zip(rows, identities, strict=True):
-            if not table.is_optional or any(each is not None for each in identity):
-                row.append((number, identity))
+        by_table.append(zip(repeat(number), _tuples(columns[: len(identity_columns(table.schema))])))
         columns = columns[len(table.columns) :]
-    return list(map(tuple, rows))
+    rows: list[Row] = list(zip(*by_table, strict=True))
+    if not any(table.is_optional for table in tables.values()):
+        return rows
+
+    def exists(part: StoredRow) -> bool:
+        number, identity = part
+        return not tables[number].is_optional or any(each is not None for each in identity)
+
+    return [tuple(filter(exists, row)) for row in rows]
 
 
 def lock_tables(run: StatementRun, tables: Sequence[LockedTable]) -> None:
@@ -302,11 +315,12 @@ def _still_exist(
 
 
 def _tuples(columns: Sequence[Column]) -> list[Values]:
-    return list(map(hashable, zip(*(each.to_list() for each in columns), strict=True)))
+    rows = zip(*(each.to_list() for each in columns), strict=True)
+    return list(map(hashable, rows) if any(each.type.is_float for each in columns) else rows)
 
 
 def _parts(rows: Iterable[Row]) -> set[StoredRow]:
-    return {part for row in rows for part in row}
+    return set(chain.from_iterable(rows))
 
 
 def _result(run: StatementRun, flight: StatementFlight) -> Any:

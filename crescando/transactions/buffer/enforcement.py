@@ -163,10 +163,6 @@ class Enforcement:
         is_deferred = self.deferred.applies_to(table.name, key)
         return is_deferred and not (isinstance(key, Unique) and _is_referenced(table, key))
 
-    def has_pending(self, table: str) -> bool:
-        """See `Deferral.has_pending`."""
-        return self.deferred.has_pending(table)
-
     def verify_deferred(self) -> Steps[None]:
         """Verify the constraints that wait for the commit."""
         return self.switch(None, False)

@@ -7,6 +7,7 @@ these rows and the values that constraints have looked up, so a row that matches
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from typing import Any
 
 from crescando.catalog.constraints import Key
@@ -34,7 +35,7 @@ from crescando.transactions.buffer.overlay import (
     exclude,
 )
 from crescando.transactions.buffer.probes import Probe
-from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.buffer.reads import ReadSet, RecordedRead, count_of, counting, digest_of
 from crescando.transactions.commit.effects import Effects
 from crescando.transactions.commit.rounds import SHARED_MAX, Rounds
 from crescando.transactions.locks.moves import Trail
@@ -58,6 +59,8 @@ class LockingOverlay(KeyedOverlay):
         self._locked: Found = {}
         self.found = {self._by_key: self._locked}
         """What the commit validates: the locked rows, and the results of probes."""
+        self._digests: dict[RecordedRead, Sequence[Values]] = {}
+        """The checks and keys of rows that are locked but too many to keep."""
         self._tentative: list[tuple[Key, Values, Name, LockStrength | None]] = []
         """The locks of the current statement that it keeps only if it writes their values."""
         self._is_replayable = True
@@ -66,11 +69,12 @@ class LockingOverlay(KeyedOverlay):
     @property
     def is_small(self) -> bool:
         """See `Overlay.is_small`."""
-        return len(self._locked) <= SHARED_MAX and super().is_small
+        return len(self._locked) <= SHARED_MAX and not self._digests and super().is_small
 
     def rebind(self, layout: TableLayout) -> None:
         """See `Overlay.rebind`."""
         super().rebind(layout)
+        self._digests.clear()
         self._by_key = Lookup.by_key(layout)
         self.found = {self._by_key: self._locked}
 
@@ -178,6 +182,21 @@ class LockingOverlay(KeyedOverlay):
         existing = {key for key, row in self._current(keys) if row is not None}
         self._tentative = [each for each in self._tentative if each[0] or each[1] not in existing]
         return list(existing)
+
+    def lock_unfetched(self, keys: Sequence[Values], strength: LockStrength) -> Steps[bool]:
+        """Lock many rows and keep only their digest. Unless all are stored, return False without effect."""
+        is_few = len(keys) <= write_paths.LISTED_ROWS
+        if is_few or strength is LockStrength.KEY_SHARE or not self._rows.keys().isdisjoint(keys):
+            return False
+        mark, check = self.locker.mark(), self._by_key.read(keys, self.reads.seed(), is_check=True)
+        yield from Overlay.lock(self, self.layout.identity, sorted(keys), strength)
+        hashed, counted = yield from ReadSet.run_unrecorded(self._sender, [check, counting(check)])
+        if count_of(counted) != len(keys):
+            self.locker.revert(mark)
+            return False
+        read = RecordedRead(check, check, (), (), digest=digest_of(hashed))
+        self.locker.remember(self._digests, read, keys)
+        return True
 
     def _share_keys(self, keys: list[Values]) -> Steps[list[Values]]:
         probe = self.probe(self.layout.identity)
@@ -438,10 +457,10 @@ class LockingOverlay(KeyedOverlay):
         return (yield from super()._replace_rows(request, changes))
 
     def _read_keys(self) -> Iterable[Values]:
-        return self._locked
+        return chain(self._locked, *self._digests.values())
 
     def _caches(self) -> list[dict[Any, Any]]:
-        return [self._origins, *self.found.values()]
+        return [self._origins, self._digests, *self.found.values()]
 
     # The commit.
 
@@ -455,20 +474,15 @@ class LockingOverlay(KeyedOverlay):
             if any(len(found.get(values, ())) != len(rows) for values, rows in expected.items()):
                 raise ConflictError(CONFLICT_MESSAGE)
 
-    @property
-    def has_locked_rows(self) -> bool:
-        """Whether `validate_rows` has anything to validate."""
-        return bool(self._locked)
-
     def validate_rows(self) -> Steps[None]:
         """Raise `ConflictError` unless the locked rows are stored as the transaction has found them."""
-        found = yield from self.look_up(self._by_key, list(self._locked))
+        found = (yield from self.look_up(self._by_key, list(self._locked))) if self._locked else {}
         if not are_same([found.get(key, []) for key in self._locked], list(self._locked.values())):
             raise ConflictError(CONFLICT_MESSAGE)
 
     def share(self, effects: Effects) -> bool:
         """See `Overlay.share`."""
-        if self.reads.completed or sum(map(len, self.found.values())) > SHARED_MAX:
+        if self.reads.completed or self._digests or sum(map(len, self.found.values())) > SHARED_MAX:
             return False
         effects.expected += self._expected()
         if self._rows:
@@ -487,6 +501,7 @@ class LockingOverlay(KeyedOverlay):
     def record_checks(self) -> None:
         """See `Overlay.record_checks`."""
         self.reads.completed += [lookup.check(found, self.reads.seed()) for lookup, found in self._expected()]
+        self.reads.completed += self._digests
 
 
 class _LockedProbe(Probe):

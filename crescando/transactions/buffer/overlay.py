@@ -30,7 +30,7 @@ from crescando.engine.expressions.row_hash import hash_each
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import LargeResultError, read_failed, rows_rejected
-from crescando.engine.statement.shape import Aggregate, Kind, Shape, Term, with_options
+from crescando.engine.statement.shape import Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.memory.row_memory import claim_rows
@@ -52,7 +52,7 @@ from crescando.transactions.buffer.layout import (
     lock_order,
     projector,
 )
-from crescando.transactions.buffer.reads import ReadSet, RecordedRead
+from crescando.transactions.buffer.reads import ReadSet, RecordedRead, count_of, counting
 from crescando.transactions.commit.effects import Effects
 from crescando.transactions.locks.moves import Moves
 from crescando.transactions.sender import Sender
@@ -325,14 +325,9 @@ class Overlay:
             self.reads.completed.pop()  # The large path reads the rows again.
             raise
         # Too many rows are refused before they are fetched.
-        counting = self.layout.shape(
-            Kind.READ, request.shape.where, aggregates=(Aggregate("count", None, "n"),)
-        )
         with suppress(ReadFailedError):  # The fetch records the error.
-            (counted,) = yield from ReadSet.run_unrecorded(
-                self.reads.sender, [replace(request, shape=counting)]
-            )
-            self._require_room(sum(each.block.count(each.index) for each in counted.groups))
+            (counted,) = yield from ReadSet.run_unrecorded(self.reads.sender, [counting(request)])
+            self._require_room(count_of(counted))
         return self._rows_of((yield from self.reads.run(request, is_cached=True)))
 
     def _rows_of(self, outcome: ReadOutcome) -> list[Values]:

@@ -307,6 +307,18 @@ def digest_of(outcome: ReadOutcome) -> int:
     return sum(digests_of(each.block.partials)[each.index] for each in outcome.groups) & WORD
 
 
+def counting(read: Request) -> Request:
+    """Return a request for the number of rows that a read selects; see `count_of`."""
+    shape, count = read.shape, Aggregate("count", None, "n")
+    counted = Shape(shape.kind, shape.table, shape.schema_version, shape.where, aggregates=(count,), names=-1)
+    return replace(read, shape=counted)
+
+
+def count_of(outcome: ReadOutcome) -> int:
+    """Return the result of a `counting` request."""
+    return sum(each.block.count(each.index) for each in outcome.groups)
+
+
 def _columns(request: Request) -> list[Term]:
     assert request.schema is not None
     return [ColumnRef(column.id, column.type) for column in request.schema.columns]

@@ -10,11 +10,7 @@ from typing import Any
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
-from crescando.errors import (
-    ConflictError,
-    LockNotAvailableError,
-    RefusedError,
-)
+from crescando.errors import ConflictError, LockNotAvailableError, RefusedError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
@@ -60,12 +56,13 @@ def lock_rows(
         if not (yield from _lock_in_order(work, tables, parts)):
             return chosen, held
     for number, (schema, lock) in enumerate(tables):
-        overlay = work.overlay_of(schema)
+        overlay, strength = work.overlay_of(schema), lock.strength
         if keys := list({key: None for at in chosen for table, key in rows[at] if table == number}):
-            locked = yield from overlay.lock_rows(keys, lock.strength)
+            is_done = type(overlay) is LockingOverlay and (yield from overlay.lock_unfetched(keys, strength))
+            locked = keys if is_done else (yield from overlay.lock_rows(keys, strength))
             held.update((number, key) for key in locked)
             if work.sender.snapshot is not None:
-                yield from _require_unchanged(work, overlay, keys, lock.strength)
+                yield from _require_unchanged(work, overlay, keys, strength)
             overlay.is_used = True
             if len(locked) < len(keys):
                 break  # Locking the later tables before a moved row could cause a deadlock.
@@ -105,9 +102,9 @@ def _available(
     assert locker is not None
     layouts = {at: layout_of(work.home, schema) for at, (schema, lock) in enumerate(tables) if lock.wait}
     namers = {number: each.lock_namer(each.identity) for number, each in layouts.items()}
-    parts = [[(number, namers[number](key)) for number, key in row if number in namers] for row in rows]
     if not (namers and n_wanted):
         return list(range(n_wanted))
+    parts = [[(number, namers[number](key)) for number, key in row if number in namers] for row in rows]
     if len(namers) == 1 and all(parts):  # One request to the manager suffices.
         ((schema, lock),), names = (tables[each] for each in namers), [name for ((_, name),) in parts]
         skips = lock.wait != "nowait"
