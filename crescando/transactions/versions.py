@@ -45,8 +45,7 @@ def bound_to(request: Request, table: TableSchema) -> Request:
 def carry_over(overlay: Overlay, layout: TableLayout) -> None:
     """Bind an overlay's reads and writes to an equivalent version. The commit still validates the reads."""
     table = layout.schema
-    overlay.record_checks()
     for read in overlay.reads.completed:
         read.request, read.check = bound_to(read.request, table), bound_to(read.check, table)
     overlay.log[:] = [bound_to(each, table) for each in overlay.log]
-    overlay.rebind(layout)
+    overlay.rebind(layout, keeps_checks=True)

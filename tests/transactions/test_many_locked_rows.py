@@ -99,3 +99,34 @@ def test_large_write_of_the_locked_rows_commits(sessions):
             holder.sql("UPDATE a SET n = n + 1 WHERE id <= 15000")
         assert is_locked(sessions[1], MANY)
     assert sessions[1].sql("SELECT sum(n) FROM a").rows() == [(30_000,)]
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.parametrize(
+    ("statement", "rival"),
+    [
+        ("SELECT id FROM u WHERE id = 5 FOR UPDATE", "UPDATE u SET n = 9 WHERE id = 5"),
+        (f"SELECT id FROM u WHERE id <= {MANY} FOR UPDATE", "UPDATE u SET n = 9 WHERE id = 5"),
+        ("INSERT INTO u VALUES (-1, -7, 0)", "INSERT INTO u VALUES (-2, -7, 0)"),
+    ],
+)
+def test_checks_follow_a_new_version_of_the_table_and_end_with_their_locks(pair, statement, rival, is_undone):  # noqa: F811
+    own, other = pair
+    own.sql("CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
+    own.sql("INSERT INTO u SELECT n, n, 0 FROM generate_series(1, 40000) AS s (n)")
+    holder = own.begin(locks=True)
+    holder.sql("SAVEPOINT s")
+    holder.sql(statement)
+    with other.begin(locks=True) as large:
+        large.sql("UPDATE u SET n = n + 1 WHERE id > 21000")
+    holder.sql("UPDATE u SET n = 1 WHERE id = 20500")
+    if is_undone:
+        holder.sql("ROLLBACK TO s")
+    with other.begin() as without_locks:
+        without_locks.sql(rival)
+    holder.sql("UPDATE u SET n = 1 WHERE id = 20600")
+    if is_undone:
+        holder.commit()
+    else:
+        with pytest.raises(ConflictError):
+            holder.commit()

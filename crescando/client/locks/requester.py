@@ -80,6 +80,8 @@ class Requester(ClientHolder):
     _is_cancelled = _is_closed = False
     _received: frozenset[Name] = frozenset()
     """The implicit locks that are becoming explicit, which no rollback to a mark releases."""
+    _unrecorded: frozenset[int] = frozenset()
+    """The tables whose markers also stand for ordinary locks."""
 
     def __init__(self, table: LockTable, settings: LockSettings, party: Party) -> None:
         super().__init__(party)
@@ -228,6 +230,7 @@ class Requester(ClientHolder):
         if self.is_weak or self.is_lasting or not (yield from self._are_free_elsewhere(names)):
             return False
         if is_central := self.is_central(table):
+            self._unrecorded |= {table}
             yield from self.acquire(marker_of(table), LockStrength.KEY_SHARE)
         for start in range(0, len(names), LOCKS_PER_CLAIM):
             guard.check()
@@ -424,7 +427,7 @@ class Requester(ClientHolder):
         """Undo `hold_implicit`."""
         with self.table.mutex:
             self.table.drop_implicit(self, [table])
-        if len(self.held) < TOGETHER_MIN:  # Otherwise the marker may also stand for ordinary locks.
+        if table not in self._unrecorded:
             self.weaken({marker_of(table): None})
 
     def receive(self, name: Name, strength: LockStrength) -> bool:

@@ -217,7 +217,7 @@ class Enforcement:
         kept = [each for each in values if each not in lost]
         yield from overlay.lock(unique.key, kept, LockStrength.NO_KEY_UPDATE)
         # DDL can have moved the rows to a table that only this transaction uses.
-        yield from _verify_unique(overlay, unique, kept if self._tables.draft is None else values)
+        yield from _verify_uniques([(overlay, unique, kept if self._tables.draft is None else values)])
 
     def _table(self, name: str) -> Overlay:
         schema = self._tables.catalog().get(name)
@@ -393,13 +393,9 @@ def _lock_vacated(overlay: Overlay, unique: Unique, changes: list[_NetChange], *
 
 def _verify_uniques(keys: Iterable[tuple[Overlay, Unique, list[Values]]]) -> Steps[None]:
     for overlay, unique, values in keys:
-        yield from _verify_unique(overlay, unique, values)
-
-
-def _verify_unique(overlay: Overlay, unique: Unique, values: Sequence[Values]) -> Steps[None]:
-    counts = yield from probe_of(overlay, unique.key).counts(values)
-    if repeated := [each for each in values if counts[each] > 1]:
-        raise duplicate(overlay.layout.schema, unique, repeated[0])
+        counts = yield from probe_of(overlay, unique.key).counts(values)
+        if repeated := [each for each in values if counts[each] > 1]:
+            raise duplicate(overlay.layout.schema, unique, repeated[0])
 
 
 def _is_referenced(schema: TableSchema, unique: Unique) -> bool:

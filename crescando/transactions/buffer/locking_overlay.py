@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
-from typing import Any
+from typing import Any, cast
 
 from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
@@ -40,6 +40,7 @@ from crescando.transactions.commit.effects import Effects
 from crescando.transactions.commit.rounds import SHARED_MAX, Rounds
 from crescando.transactions.locks.moves import Trail
 from crescando.transactions.sender import Sender
+from crescando.transactions.versions import bound_to
 from crescando.types import NO_POSITION, Position
 
 
@@ -71,12 +72,13 @@ class LockingOverlay(KeyedOverlay):
         """See `Overlay.is_small`."""
         return len(self._locked) <= SHARED_MAX and not self._digests and super().is_small
 
-    def rebind(self, layout: TableLayout) -> None:
-        """See `Overlay.rebind`."""
+    def rebind(self, layout: TableLayout, *, keeps_checks: bool = False) -> None:
+        """See `Overlay.rebind`. The checks stay in their dicts, where a rollback of their locks ends them."""
         super().rebind(layout)
-        self._digests.clear()
         self._by_key = Lookup.by_key(layout)
-        self.found = {self._by_key: self._locked}
+        if not keeps_checks:
+            self.found, self._digests = {self._by_key: self._locked}, {}
+        self.found = {Lookup.of(layout, x.indices, x.outputs): found for x, found in self.found.items()}
 
     def look_up(self, lookup: Lookup, values: Sequence[Values]) -> Steps[Found]:
         """Read some rows in the next round, which can return further ones."""
@@ -237,10 +239,9 @@ class LockingOverlay(KeyedOverlay):
 
     def probe(self, names: Key) -> _LockedProbe:
         """Return the probe of some columns."""
-        probe: _LockedProbe = self.probes.get(names) or self.probes.setdefault(
-            names, _LockedProbe(self, names)
-        )
-        return probe
+        if names not in self.probes:
+            self.probes[names] = _LockedProbe(self, names)
+        return cast("_LockedProbe", self.probes[names])
 
     # Reads.
 
@@ -501,7 +502,9 @@ class LockingOverlay(KeyedOverlay):
     def record_checks(self) -> None:
         """See `Overlay.record_checks`."""
         self.reads.completed += [lookup.check(found, self.reads.seed()) for lookup, found in self._expected()]
-        self.reads.completed += self._digests
+        for read in self._digests:
+            read.request = read.check = bound_to(read.check, self.layout.schema)
+            self.reads.completed.append(read)
 
 
 class _LockedProbe(Probe):

@@ -28,7 +28,7 @@ class Lookup:
     """Finds the rows of one table by their values of the key `indices`, and returns `outputs` of them."""
 
     def __init__(self, layout: TableLayout, indices: Parts, outputs: Sequence[int]) -> None:
-        self.layout, self.indices = layout, indices
+        self.layout, self.indices, self.outputs = layout, indices, tuple(outputs)
         self._terms = [layout.refs[index] for index in outputs]
         self._projections = tuple(Projection(str(n), term) for n, term in enumerate(self._terms))
         self._positions, self._nothing = list(map(outputs.index, inputs_of(indices))), layout.nothing

@@ -171,8 +171,8 @@ class Overlay:
         while self._supplied and self._supplied[-1][0] > n_logged:
             self._supplied.pop()
 
-    def rebind(self, layout: TableLayout) -> None:
-        """Continue under a definition with the same columns. The caller has taken over the checks."""
+    def rebind(self, layout: TableLayout, *, keeps_checks: bool = False) -> None:
+        """Continue under a definition with the same columns. Unless it `keeps_checks`, the caller does."""
         self.layout = layout
         self.probes.clear()
         self._counts.clear()
