@@ -6,9 +6,10 @@ The manager knows only hashes of names, and nothing of rows, so the other client
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Protocol, cast
 
 import msgspec
@@ -30,6 +31,8 @@ Locks = dict[Name, dict[Hashable, LockStrength]]
 """The holders of some names. Each is a `Locker`, or another client with its number for one."""
 
 Answering = Callable[[bytes | None], None]
+
+_PART_NAMES = 1 << 15
 
 _LOCKS, _WRITTEN, _EXAMINE = "locks", "written", "examine"
 
@@ -112,13 +115,21 @@ def ask(
 
 def local_locks(state: LockState, table_id: int, without: object) -> Locks:
     """Return the row locks that this client's transactions hold in a table."""
-    with state.mutex:
-        locks: Locks = {
-            name: {each: held for each, held in holders.items() if each is not without}
-            for name, holders in state.queues.holders.items()
-            if name[0] == table_id and name[1]
-        }
-    return {name: holders for name, holders in locks.items() if holders}
+    with state.mutex:  # The store's thread needs it too, so the slow part follows.
+        current = cast("Locks", state.queues.holders.copy())
+    locks = Locks()
+    for name, holders in current.items():
+        if name[0] == table_id and name[1] and len(holders) > (without in holders):
+            (others := holders.copy()).pop(without, None)
+            locks[name] = others
+    return locks
+
+
+def in_parts(names: Iterable[Name]) -> Iterator[list[Name]]:
+    """Divide names, so that a search among those of a large holder can end at its first success."""
+    remaining = iter(names)
+    while part := list(islice(remaining, _PART_NAMES)):
+        yield part
 
 
 def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:

@@ -15,11 +15,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from typing import NamedTuple
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.foreign import Locks, local_locks, locks_of_others, only_locked
+from crescando.client.locks.foreign import Locks, in_parts, locks_of_others, only_locked
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import Coverage
 from crescando.client.locks.table import LockTable
@@ -169,9 +170,9 @@ class ClaimedLocks:
         """Replace the claims of the current statement, and return whether no other transaction holds any."""
         table = self._claims.table
         locks = yield from locks_of_others(self.holder, table)
-        with self._locks.mutex:
-            latest = local_locks(self._locks, table, self.holder)
-            self._earlier = {each for holders in (*locks.values(), *latest.values()) for each in holders}
+        with self._locks.mutex:  # A transaction that has locked a row since then holds the table.
+            users = self._locks.queues.table_holders.get(table, {}).values()
+            self._earlier = set[Hashable]().union(*locks.values(), *users) - {self.holder}
             self._claims.running, self.examined = claims, set()
         if self._earlier and (yield from self._busy(self._earlier)):
             return False
@@ -212,13 +213,14 @@ class ClaimedLocks:
         return covered
 
     def _busy(self, among: Collection[Hashable] | None) -> Steps[Strengths]:
-        """Return the locks that the statement needs of some other transactions, or of any."""
+        """Return some locks that the statement needs of some other transactions, or of any."""
         locks, busy = (yield from locks_of_others(self.holder, self._claims.table)), Strengths()
-        for claim in self._claims.running:
-            contended = (name for name in locks if self._is_contended(locks, name, claim.strength, among))
+        for part, claim in product(in_parts(locks), self._claims.running):
+            if busy:
+                break
+            contended = (name for name in part if self._is_contended(locks, name, claim.strength, among))
             for named in self._claims.named(contended):
-                for name in (yield from self._awaited(claim, named)):
-                    busy[name] = max(claim.strength, busy.get(name, claim.strength))
+                busy.update(dict.fromkeys((yield from self._awaited(claim, named)), claim.strength))
         return busy
 
     def _is_contended(
