@@ -827,12 +827,20 @@ class NoQuorumError(OperationError):
 
     sqlstate = "57P03"
 
+    unreachable: tuple[str, ...] = ()
+    """Why each connection has failed, if the client has none to any router."""
+
     def __init__(self, reason: str, applied: Applied = "unknown") -> None:
         super().__init__(reason, applied)
         self.reason = reason
         self.applied = applied
 
     def __str__(self) -> str:
+        if self.unreachable:
+            return (
+                f"{self.reason}: {'; '.join(self.unreachable)}. Make these addresses reachable from this "
+                "host, or restore a majority of the routers, and the store resumes automatically"
+            )
         return (
             f"{self.reason}, so no operation can be ordered; "
             "restore a majority of the routers (status() lists those that are down) and the store resumes "
@@ -1093,6 +1101,9 @@ class SessionRefusedError(TransportError):
     is_version_mismatch = False
     """Whether the cluster's version does not suit this client."""
 
+    address = ""
+    """Where the peer was dialled, if `peer` is its name."""
+
     def __init__(self, peer: str, reason: str, is_permanent: bool) -> None:
         super().__init__(peer, reason, is_permanent)
         self.peer = peer
@@ -1100,7 +1111,7 @@ class SessionRefusedError(TransportError):
         self.is_permanent = is_permanent
 
     def __str__(self) -> str:
-        return f"cannot connect to {self.peer}: {self.reason}"
+        return f"cannot connect to {self.peer}{self.address and f' at {self.address}'}: {self.reason}"
 
 
 class LocalProtocolError(TransportError):

@@ -44,7 +44,7 @@ from crescando.roles.client.tracking.records import Completion, TokenBatch
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
-from crescando.transport.base import Transport
+from crescando.transport.base import NetworkTransport, Transport
 from crescando.types import NO_POSITION, LoadId
 
 logger = get_logger(__name__)
@@ -197,7 +197,14 @@ class ReconnectingBackend(LoopBackend):
             return None
         return (SchemaChanged if step is None else LoadGoneError)("the table was dropped or recreated")
 
+    def _name_hosts(self, error: Exception | None) -> None:
+        """Add the failed connections to an error that would otherwise blame the routers."""
+        if isinstance(error, NoQuorumError) and isinstance(self._transport, NetworkTransport):
+            failures = list(map(self._transport.error_of, self.core.multicast.routers))
+            error.unreachable = tuple(map(str, failures)) if all(failures) else ()
+
     def _reject(self, work: _Work, error: Exception) -> None:
+        self._name_hosts(error)
         if isinstance(work, _Control):
             fail(work.done, error)
         else:
@@ -249,6 +256,7 @@ class ReconnectingBackend(LoopBackend):
 
     def _complete(self, completion: Completion) -> list[Pending]:
         self._controls.pop(completion.token, None)
+        self._name_hosts(completion.error)
         return super()._complete(completion)
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:

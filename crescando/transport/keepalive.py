@@ -21,7 +21,12 @@ from crescando.transport.link import SocketLink
 logger = get_logger(__name__)
 
 RENEWAL_S = 60.0
-"""After credentials change, every connection is closed within this time, so that it is verified again."""
+"""After credentials change, every connection is replaced or closed within this time, so that it is verified
+again. The first attempt is in the first half."""
+
+PING_S, SILENT_S = 1.0, 3.0
+"""The silence after which a dialler sends a ping, and after which it tries a new connection. A gateway may
+have forgotten the old one."""
 
 _CHECKS = 3
 """Checks per idle timeout; the first that finds a connection idle sends a ping."""
@@ -30,8 +35,8 @@ _CHECKS = 3
 class Keepalive:
     """Runs the checks for one socket transport on a timer.
 
-    `links` returns all connections, `ping` sends a keepalive request, and `on_reload` is called when new
-    credentials take effect.
+    `links` returns all connections, `ping` sends a keepalive request, `renew` dials a successor or returns
+    False, and `on_reload` is called when new credentials take effect.
     """
 
     def __init__(
@@ -43,6 +48,7 @@ class Keepalive:
         *,
         links: Callable[[], Collection[SocketLink]],
         ping: Callable[[StreamConnection], object],
+        renew: Callable[[SocketLink], bool],
         on_reload: Callable[[], object],
     ) -> None:
         self._loop = loop
@@ -51,6 +57,7 @@ class Keepalive:
         self._credentials = credentials
         self._links = links
         self._ping = ping
+        self._renew = renew
         self._on_reload = on_reload
         self._timer: asyncio.TimerHandle | None = None
         self.refreshed_s = loop.time()
@@ -59,7 +66,7 @@ class Keepalive:
     def start(self) -> None:
         """Schedule the next check, unless one is scheduled."""
         if self._timer is None:
-            interval_s = min(self._limits.idle_s / _CHECKS, self._limits.refresh_s)
+            interval_s = min(self._limits.idle_s / _CHECKS, self._limits.refresh_s, PING_S)
             due_s = self._loop.time() + interval_s
             self._timer = self._loop.call_at(due_s, self._on_timer, due_s)
 
@@ -94,22 +101,29 @@ class Keepalive:
             logger.warning("the certificate %s expires in %s; renew it", certificate.serial, left)
 
     def _expire_connections(self, credentials: Credentials, wall_s: float) -> None:
-        """Expire connections at random times, so that peers reconnect gradually; denied ones at once."""
+        """Renew connections at random times, so that peers reconnect gradually; close denied ones at once."""
         self._on_reload()
         for link in self._links():
-            left_s = link.expires_s - wall_s
-            link.expires_s = wall_s + self._rng.uniform(0.0, max(0.0, min(RENEWAL_S, left_s / 2)))
+            left_s = max(0.0, min(RENEWAL_S, link.expires_s - wall_s))
+            link.renews_s, link.expires_s = wall_s + self._rng.uniform(0.0, left_s / 2), wall_s + left_s
             if link.certificate is not None and credentials.denial_of(link.certificate):
                 link.expires_s = wall_s
 
     def _check_link(self, link: SocketLink, now_s: float, wall_s: float) -> None:
-        """Close an expired connection, ping one that is idle, and abort it after ``idle_s``."""
-        connection = link.connection
-        if wall_s >= link.expires_s:
+        """Renew or close an outdated connection. Ping a silent one, then renew it, and finally abort it."""
+        connection, silent_s = link.connection, now_s - link.active_s
+        if wall_s >= link.expires_s or (wall_s >= link.renews_s and not self._renew(link)):
             connection.close("certificate expired or credentials changed")
         elif connection.has_received:
             connection.has_received, link.active_s = False, now_s
-        elif now_s - link.active_s >= self._limits.idle_s:
+        elif silent_s >= self._limits.idle_s:
             connection.abort(f"idle timeout: nothing received for {self._limits.idle_s:g} s")
-        elif now_s - link.active_s >= self._limits.idle_s / _CHECKS:
+        elif not link.is_incoming or silent_s >= self._limits.idle_s / _CHECKS:
             self._ping(connection)
+            if not link.is_incoming and silent_s >= SILENT_S:
+                self._renew(link)
+
+    def needs_successor(self, link: SocketLink) -> bool:
+        """Return whether a connection is outdated, or still silent."""
+        is_silent = not link.connection.has_received and self._loop.time() - link.active_s >= SILENT_S
+        return is_silent or time.time() >= link.renews_s

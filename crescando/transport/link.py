@@ -34,17 +34,17 @@ class SocketChannel(Channel):
         self.owner, self.peer = pair
         self.endpoint: Endpoint | None = endpoint
         self.is_open = True
-        self._connection = connection
+        self.connection = connection
         self._encode = encode
         self._decode = decode
         self._forget = forget
 
     def send(self, message: Any) -> None:
         if self.is_open:
-            self._connection.send_message(self._encode(message), message)
+            self.connection.send_message(self._encode(message), message)
 
     def watch_progress(self, callback: Callable[[], None]) -> None:
-        self._connection.on_progress = callback
+        self.connection.on_progress = callback
 
     def receive(self, body: Body) -> None:
         if self.endpoint is not None:
@@ -53,7 +53,7 @@ class SocketChannel(Channel):
     def close(self) -> None:
         if self.is_open:
             self._forget(self)
-            self._connection.close()
+            self.connection.close()
 
 
 class SocketLink:
@@ -79,6 +79,8 @@ class SocketLink:
         Set once the connection is established.
     expires_s : float
         Unix time at which the connection is closed because a certificate expires or has changed.
+    renews_s : float
+        Unix time from which it needs a successor, because the credentials have changed.
     active_s : float
         Loop time at which the idle check last found that data had arrived.
     timer : asyncio.TimerHandle or None
@@ -102,7 +104,7 @@ class SocketLink:
         self.certificate: Certificate | None = None
         self.decode: Decode
         self.channel: SocketChannel | None = None
-        self.expires_s = math.inf
+        self.expires_s = self.renews_s = math.inf
         self.active_s = 0.0
         self.is_routine_close = False
         self.timer: asyncio.TimerHandle | None = None

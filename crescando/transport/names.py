@@ -1,4 +1,4 @@
-"""Resolve host names so that a lookup that hangs delays no other.
+"""Resolve host names and connect to them, so that neither a lookup nor an address that hangs delays others.
 
 An event loop resolves names in a small shared pool, which the repeated dials to one lost host would fill.
 """
@@ -9,16 +9,29 @@ import asyncio
 import ipaddress
 import socket
 import threading
+from collections import deque
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from crescando._threads import Future
 
+LOOKUP_S = 0.5
+"""How long a dial waits for the name service if the name has been resolved before."""
+
+NEXT_ADDRESS_S = 0.25
+"""How long an address can be silent before the next is tried as well, as RFC 8305 recommends."""
+
 
 class Resolver:
-    """Runs at most one lookup for each name, in a thread that does not delay the program's exit."""
+    """Runs at most one lookup for each name, in a thread that does not delay the program's exit.
+
+    While lookups fail or hang, the addresses of the last successful one serve.
+    """
 
     def __init__(self) -> None:
         self._lookups: dict[str, Future[list[str]]] = {}
+        self._known: dict[str, list[str]] = {}
 
     async def resolve(self, host: str) -> list[str]:
         """Return the numeric addresses of a host in the order in which to try them, or raise `OSError`."""
@@ -29,18 +42,58 @@ class Resolver:
         if lookup is None or lookup.done():
             lookup = self._lookups[host] = Future()
             lookup.set_running_or_notify_cancel()  # A cancelled dial must not cancel it for the others.
+            lookup.add_done_callback(partial(self._remember, host))
             threading.Thread(
                 target=_look_up, args=(host, lookup), name="crescando-names", daemon=True
             ).start()
-        return await asyncio.wrap_future(lookup)
+        if host not in self._known:
+            return await asyncio.wrap_future(lookup)
+        with suppress(OSError):  # That includes the timeout.
+            async with asyncio.timeout(LOOKUP_S):
+                return await asyncio.wrap_future(lookup)
+        return self._known[host]
+
+    def _remember(self, host: str, lookup: Future[list[str]]) -> None:
+        if lookup.exception() is None:
+            self._known[host] = lookup.result()
 
 
 def _look_up(host: str, lookup: Future[list[str]]) -> None:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
-        lookup.set_exception(error)
+        lookup.set_exception(OSError(f"the name cannot be resolved ({error.strerror or error})"))
     except ValueError:
         lookup.set_exception(OSError(f"{host!r:.100} is not a valid host name"))
     else:
         lookup.set_result(list(dict.fromkeys(str(address[0]) for *_, address in found)))
+
+
+async def first_connected(addresses: Sequence[str], port: int) -> socket.socket:
+    """Return a socket for the address that accepts first, or raise the last `OSError`."""
+    untried, attempts = deque(addresses), set[asyncio.Task[socket.socket]]()
+    try:
+        while True:
+            if untried:
+                attempts.add(asyncio.create_task(_connected(untried.popleft(), port)))
+            patience_s = NEXT_ADDRESS_S if untried else None
+            done, _ = await asyncio.wait(attempts, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+            for each in done:
+                attempts.remove(each)
+                if each.exception() is None or not (untried or attempts):
+                    return each.result()
+    finally:
+        for each in attempts:
+            if not each.cancel() and each.exception() is None:
+                each.result().close()
+
+
+async def _connected(address: str, port: int) -> socket.socket:
+    connecting = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        connecting.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(connecting, (address, port))
+    except BaseException:
+        connecting.close()
+        raise
+    return connecting

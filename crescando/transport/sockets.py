@@ -14,6 +14,7 @@ Invariants:
 - Both sides check the peer's identity before notifying an endpoint. Until then, frame size, handshake time
   and the number of connections are limited; a connection that exceeds a limit is closed.
 - A connection closes when either of its certificates expires.
+- A connection that is silent or has outdated credentials stays open until its *successor* is established.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ import logging
 import random
 import socket
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
@@ -64,7 +64,7 @@ from crescando.transport.handshake import (
 from crescando.transport.identity import certificate_of
 from crescando.transport.keepalive import Keepalive
 from crescando.transport.link import Dial, Pair, SocketChannel, SocketLink
-from crescando.transport.names import Resolver
+from crescando.transport.names import Resolver, first_connected
 from crescando.transport.redial import RedialBackoff
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
@@ -131,6 +131,7 @@ class SocketTransport(NetworkTransport):
             credentials,
             links=self._links.values,
             ping=lambda connection: self._send_control(connection, FrameKind.PING),
+            renew=self._renew,
             on_reload=self._backoff.reset,
         )
         if credentials is not None:
@@ -158,7 +159,11 @@ class SocketTransport(NetworkTransport):
 
     def error_of(self, peer: ProcessId) -> SessionRefusedError | None:
         """Return why the last connection to a peer failed; None if it is open or was never requested."""
-        return self._backoff.error_of(peer)
+        if (error := self._backoff.error_of(peer)) is not None and (
+            address := self._locate(peer)
+        ) is not None:
+            error.address = format_address(address)
+        return error
 
     async def ask(self, address: Address) -> tuple[ProcessId, ...]:
         """Return the authenticated processes at an address, or raise `SessionRefusedError`."""
@@ -224,12 +229,11 @@ class SocketTransport(NetworkTransport):
     ) -> None:
         """Connect a new protocol instance to an address, or raise `OSError`."""
         host, port = address
-        *others, last = await self._resolver.resolve(host)
-        for each in others:
-            with suppress(OSError):
-                await self._loop.create_connection(protocol, each, port)
-                return
-        await self._loop.create_connection(protocol, last, port)
+        addresses = await self._resolver.resolve(host)
+        if len(addresses) == 1:
+            await self._loop.create_connection(protocol, addresses[0], port)
+        else:
+            await self._loop.create_connection(protocol, sock=await first_connected(addresses, port))
 
     def check_peer(self, connected: socket.socket) -> str:
         """Return a reason to refuse a socket's peer permanently, or an empty string.
@@ -265,10 +269,27 @@ class SocketTransport(NetworkTransport):
         if self._backoff.is_denied(peer, self._loop.time()):
             self._loop.call_soon(self._notify_refused, pair)
             return
+        self._begin_dial(pair)
+
+    def _begin_dial(self, pair: Pair) -> None:
         dial = self._dials[pair] = Dial(None, self._dial_timer(pair))
         if pair not in self._welcomed:
             dial.task = self._loop.create_task(self._dial(pair, dial))
         # Otherwise the peer's dial is in progress, and satisfies this request if it succeeds.
+
+    def _renew(self, link: SocketLink) -> bool:
+        """Dial the successor of a connection, unless that has begun; return False if only the peer can."""
+        assert link.pair is not None
+        if link.is_incoming and (link.pair[1].role == CLIENT or self._locate(link.pair[1]) is None):
+            return False
+        if link.channel is not None and link.channel.is_open and link.pair not in self._dials:
+            self._begin_dial(link.pair)
+        return True
+
+    def _link_of(self, pair: Pair) -> SocketLink | None:
+        """Return the established connection of two processes."""
+        channel = self._channels.get(pair[0], {}).get(pair[1])
+        return None if channel is None else self._links.get(channel.connection)
 
     def _dial_timer(self, pair: Pair) -> asyncio.TimerHandle:
         cause = CloseReason("timed out waiting for a response")
@@ -296,16 +317,18 @@ class SocketTransport(NetworkTransport):
         if isinstance(address, str):
             await self._loop.create_unix_connection(lambda: self._new_connection(link), address)
         else:
-            # uvloop requests the protocol before it connects, and so for each address of a name.
+            # A subclass may request the protocol once for each address that it tries.
             await self.open_connection(cache(lambda: self._new_connection(link)), address)
 
     def _refuse(self, pair: Pair, cause: CloseReason) -> None:
         """Fail a pending dial: record the cause for the backoff, and notify the local process."""
-        if self._cancel_dial(pair):
+        if not self._cancel_dial(pair):
+            return
+        # The caller handles transient failures; a permanent one needs an operator.
+        level = logging.WARNING if cause.is_permanent else logging.DEBUG
+        logger.log(level, "%s could not connect to %s: %s", *pair, cause.text)
+        if self._link_of(pair) is None:  # Otherwise only a successor has failed.
             self._backoff.fail(pair[1], cause, self._loop.time())
-            # The caller handles transient failures; a permanent one needs an operator.
-            level = logging.WARNING if cause.is_permanent else logging.DEBUG
-            logger.log(level, "%s could not connect to %s: %s", *pair, cause.text)
             self._notify_refused(pair)
 
     def _notify_refused(self, pair: Pair) -> None:
@@ -454,7 +477,8 @@ class SocketTransport(NetworkTransport):
             logger.info("connection from %s to %s closed: %s", channel.owner, channel.peer, cause.text)
             self._forget(channel)
             if channel.endpoint is not None:
-                self._backoff.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())
+                if self._link_of((channel.owner, channel.peer)) is None:
+                    self._backoff.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())
                 channel.endpoint.closed(channel)
             return
         if link.lookup is not None and not link.lookup.done():
@@ -579,6 +603,8 @@ class SocketTransport(NetworkTransport):
             self._reject(
                 link, Refuse(f"a {pair[1].role} is not allowed to send messages to a {pair[0].role}", True)
             )
+        elif (old := self._link_of(pair)) is not None and not self._keepalive.needs_successor(old):
+            self._cancel_dial(pair)  # The peer was only slow.
         else:
             link.decode = decode
             dial = self._dials.pop(pair)
@@ -605,12 +631,11 @@ class SocketTransport(NetworkTransport):
             link.connection.close("the process is no longer running at this address")
             return
         self._cancel_dial(pair)
-        old = self._channels[pair[0]].get(pair[1])
-        if old is not None:
-            old.close()
         self._open(link, pair)
 
     def _open(self, link: SocketLink, pair: Pair) -> None:
+        if (old := self._channels[pair[0]].get(pair[1])) is not None:
+            old.close()
         link.cancel_timer()
         self._half_open.discard(link.connection)
         self._backoff.succeed(pair[1], self._loop.time())

@@ -6,7 +6,8 @@ import threading
 
 import pytest
 
-from crescando.transport.names import Resolver
+from crescando.transport import names
+from crescando.transport.names import Resolver, first_connected
 
 
 def test_a_hanging_lookup_runs_once_and_delays_no_other(monkeypatch):
@@ -34,3 +35,42 @@ def test_a_hanging_lookup_runs_once_and_delays_no_other(monkeypatch):
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     asyncio.run(dial())
     assert sorted(asked) == ["db1", "lost"]
+
+
+def test_last_addresses_serve_while_the_name_service_fails_or_hangs(monkeypatch):
+    answers, is_over = ["127.0.0.2", socket.gaierror("down"), None, "127.0.0.3"], threading.Event()
+
+    def getaddrinfo(host, port, **_):
+        if (answer := answers.pop(0)) is None:
+            is_over.wait(60)
+            answer = answers.pop(0)
+        if isinstance(answer, OSError):
+            raise answer
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (answer, 0))]
+
+    async def dial():
+        resolver = Resolver()
+        assert [await resolver.resolve("db1") for _ in range(3)] == [["127.0.0.2"]] * 3
+        monkeypatch.setattr(names, "LOOKUP_S", 60)
+        waiting = asyncio.create_task(resolver.resolve("db1"))
+        await asyncio.sleep(0)
+        is_over.set()
+        assert await waiting == ["127.0.0.3"]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    asyncio.run(dial())
+
+
+def test_silent_address_delays_the_next_only_briefly():
+    with socket.create_server(("127.0.0.1", 0)) as working:
+        port = working.getsockname()[1]
+        # A full backlog drops further requests, as a firewall does.
+        with (
+            socket.create_server(("127.0.0.2", port), backlog=0),
+            socket.create_connection(("127.0.0.2", port)),
+        ):
+            connecting = first_connected(["127.0.0.2", "127.0.0.3", "127.0.0.1"], port)
+            with asyncio.run(asyncio.wait_for(connecting, 30)) as connected:
+                assert connected.getpeername() == ("127.0.0.1", port)
+    with pytest.raises(ConnectionRefusedError):
+        asyncio.run(first_connected(["127.0.0.3", "127.0.0.1"], port))

@@ -241,7 +241,7 @@ def test_behind_a_long_message_the_bound_holds_as_before(world: SocketWorld) -> 
     with stranger(world) as raw:
         raw.sendall(hello(A, B) + frame(FrameKind.CONFIRM))
         world.settle()
-        connection = b.channel._connection  # type: ignore[attr-defined]
+        connection = b.channel.connection  # type: ignore[attr-defined]
         b.channel.send("x" * (200 * LIMITS.queue_bytes_max))
         world.transport.flush()
         n_sent = 0
@@ -262,7 +262,7 @@ def test_a_message_that_no_peer_takes_ends_the_session_and_says_so(
     world: SocketWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
     a, b = pair(world)
-    a.channel._connection._send_max = 1000  # type: ignore[attr-defined]
+    a.channel.connection._send_max = 1000  # type: ignore[attr-defined]
 
     with caplog.at_level("INFO", "crescando.transport.sockets"):
         a.channel.send("x" * 1001)
@@ -311,7 +311,7 @@ def test_a_turn_leaves_nothing_to_do_in_the_loop(world: SocketWorld, monkeypatch
 def test_frames_of_one_turn_leave_in_one_write(world: SocketWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     a, b = pair(world)
     writes = []
-    connection = a.channel._connection  # type: ignore[attr-defined]
+    connection = a.channel.connection  # type: ignore[attr-defined]
     transport = connection._transport
 
     class Counting:
