@@ -1,7 +1,8 @@
 """A session's cached catalog, and the DDL that changes it.
 
-A DDL request completes in two steps: its message becomes stable, and then the catalog is polled until it
-shows the change. The session's next statement therefore binds against the new schema.
+A DDL request completes when its message is stable and the cached catalog shows the change, so the session's
+next statement binds against the new schema. The leader sends that catalog before it reports the message
+stable. Only if the leader changes meanwhile, it is polled afterwards.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
 )
+from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
@@ -195,7 +197,12 @@ class CatalogRequests(ConfigRequests):
         senders = [self.core.me]  # A reconnecting session resends the message as another process.
 
         def start() -> None:
-            self._configure(message, on_decided, lambda _: senders.append(self.core.me))
+            self._configure(message, on_decided, on_numbered)
+
+        def on_numbered(number: int) -> None:
+            senders.append(self.core.me)
+            if self.sole_config() is None:
+                self.core.request_config_after(number)
 
         def send() -> None:
             try:
@@ -214,7 +221,8 @@ class CatalogRequests(ConfigRequests):
                 fail(done, completion.error)
             else:
                 self._lost.expect(_defined_by(message), senders[-1])
-                if not (self._adopt_sole_config() and check(self._tables, is_last=False)):
+                is_current = self._adopt_sole_config() or self._adopt_reply(completion.outcome)
+                if not (is_current and check(self._tables, is_last=False)):
                     self._poll_catalog(_lookup_after_change(done), check)
 
         self._schedule(start, done)
@@ -244,6 +252,14 @@ class CatalogRequests(ConfigRequests):
         self._note_layout(config)
         self._set_catalog(config)
         self._cached_config = config
+        return True
+
+    def _adopt_reply(self, state: ConfigState | None) -> bool:
+        """Cache the configuration that has followed a change, unless it is missing or already outdated."""
+        if state is None or state.position < self._polled_position:
+            return False
+        self._set_catalog(self._config_of(state))
+        self._cached_config = None
         return True
 
     def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:

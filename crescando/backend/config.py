@@ -42,6 +42,9 @@ class PollCheck(Protocol[T]):
 class ConfigRequests(ClientDriver):
     """The backend's methods that send configuration messages or read the configuration."""
 
+    _polled_position = 0
+    """That of the last configuration that `_poll_config` has received."""
+
     def order(self, message: ConfigMessage, numbered: Callable[[int], object] | None = None) -> Future[None]:
         """Log a configuration message after the operations submitted so far; done when it is stable.
 
@@ -109,14 +112,16 @@ class ConfigRequests(ClientDriver):
 
         def on_reply(reply: Completion) -> None:
             if isinstance(reply.outcome, ConfigState):
-                config = _decoded(reply.outcome.config)
-                self._note_layout(config)
-                on_config(reply.outcome.position, config)
+                on_config(reply.outcome.position, self._config_of(reply.outcome))
             else:
                 fail(done, reply.error or ClosedError("no response was received"))
 
         self.core.query_config(self._register(on_reply))
         self._pump.schedule_turn()
+
+    def _config_of(self, state: ConfigState) -> StoreConfig:
+        self._note_layout(config := _decoded(state.config))
+        return config
 
     def _note_layout(self, config: StoreConfig) -> None:
         self.is_partitioned = config.holders((KeyRange(0, 0),)) != config.holders((FULL_RING,))
@@ -127,7 +132,8 @@ class ConfigRequests(ClientDriver):
         If a change is still missing at the last attempt, a later change has undone it.
         """
 
-        def on_config(_position: int, config: StoreConfig) -> None:
+        def on_config(position: int, config: StoreConfig) -> None:
+            self._polled_position = position
             if not check(config, is_last=attempt >= POLL_ATTEMPTS):
                 agenda = self._loop.scheduler
                 retry = partial(self._poll_config, done, check, attempt + 1)

@@ -18,6 +18,8 @@ ADDITIONS = [
     Addition("protocol.NodeStatus.level", 11, "An older node ignores it, and its default is that node's."),
     Addition("protocol.Startup.stored_level", 11, "An older node can only have stored the default level."),
     Addition("protocol.Vitals.differences", 11, "It is only reported."),
+    Addition("routing.ConfigRequest.after", 11, "Only new clients set it, and they need level 11."),
+    Addition("routing.ConfigState.after", 11, "It is set only in the reply to a request that has it."),
     Addition("routing.Finalize", 11, "It is sent once all nodes are new, and refused under another roster."),
     Addition("locking.LockReplies", 11, "It is sent only to a client that has sent a LockReport."),
     Addition("locking.LockReport", 11, "Only new clients take locks through it, and they need level 11."),

@@ -84,13 +84,17 @@ class SchemaChange:
     def _admits_writes(self) -> bool:
         return any(each.pending is not None for each in self._held.values())
 
-    def run(self, attempt: Callable[[Catalog], None]) -> None:
-        """Call `attempt` with the current catalog until it meets no contention."""
+    def run(self, attempt: Callable[[Catalog], None], fetched: Catalog | None = None) -> None:
+        """Call `attempt` with the current catalog until it meets no contention.
+
+        The first attempt uses the one that the caller has just `fetched`, if any.
+        """
         obstacle = ""
         try:
             while True:
                 try:
-                    return attempt(self.result(self.backend.refresh_catalog()))
+                    catalog, fetched = fetched or self.result(self.backend.refresh_catalog()), None
+                    return attempt(catalog)
                 except ConstraintError as error:
                     error.is_existing = self.validates_existing_rows
                     raise

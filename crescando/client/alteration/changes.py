@@ -77,8 +77,9 @@ def apply_alteration(
     name: str,
     plan: Callable[[TableSchema, Catalog], Alteration],
     timeout_s: float | None,
+    fetched: Catalog | None = None,
 ) -> None:
-    """Like `alter_table`, for a function that returns the whole `Alteration`."""
+    """Like `alter_table`, for a function that returns the whole `Alteration`; see `SchemaChange.run`."""
     from crescando.client.execution.defaults import restart
 
     statement = SchemaChange(dispatcher, timeout_s, f"the change of table {name!r}")
@@ -133,7 +134,7 @@ def apply_alteration(
             views = dispatcher.root.view_planner.following_views(current, old, new)
             _alter_locked(statement, held, held[name], alteration, needed, views, columns)
 
-    statement.run(attempt)
+    statement.run(attempt, fetched)
     for table, column, value in restarts:
         statement.wait(restart(statement.backend, table, table.column(column), value))
 

@@ -40,7 +40,7 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
     PostgreSQL rejects: those with RENAME, and those that are valid only in that order, such as one that
     changes the type of a column that it adds.
     """
-    node, catalog = parsed.tree, run.catalog()
+    node, catalog = parsed.tree, run.initial_catalog()
     if node.args["may_be_missing"] and not is_among(node.this, catalog):
         return
     may_be_view = [each.key for each in node.expressions] in (["rename"], ["rename column"])
@@ -81,7 +81,7 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
             raise
 
     run.check()
-    apply_alteration(run.dispatcher, target.name, plan, run.left_s)
+    apply_alteration(run.dispatcher, target.name, plan, run.left_s, run.dispatcher.backend.catalog())
 
 
 def _identity_options(action: Node) -> dict[str, Any]:

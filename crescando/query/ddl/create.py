@@ -51,7 +51,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     # Without its schema, the table would land in the default one. A role may read only what was authorized.
     role = CLOCK.get().path.role
     entries = {name: each for name, each in (run.planned_for or {}).items() if role or marker_of(name)}
-    context, node = replace(context, catalog=verified(run.catalog(), entries)), context.parsed.tree
+    context, node = replace(context, catalog=verified(run.initial_catalog(), entries)), context.parsed.tree
     name = changes.resolved(node.this, context.catalog)
     if name in context.catalog:
         if node.args["may_exist"]:

@@ -30,7 +30,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 def create_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute CREATE INDEX."""
     node = parsed.tree
-    name = changes.base_table(name_of(node.this), run.catalog()).name
+    name = changes.base_table(name_of(node.this), run.initial_catalog()).name
     if node.args["modifier"] == "unique":
         changes.change_table(run, name, partial(_with_index, node))
         return

@@ -153,6 +153,10 @@ class StatementRun:
         catalog: Catalog = self.wait(self.dispatcher.backend.refresh_catalog())
         return catalog
 
+    def initial_catalog(self) -> Catalog:
+        """Like `catalog`, but as of any time since the statement began, when translated DDL fetches it."""
+        return self.dispatcher.backend.catalog() if self.is_ddl and self.planned_for else self.catalog()
+
 
 class StatementHandle(_Handle[Any]):
     """A submitted statement that is not a single operation. Call `result` or await the handle."""

@@ -16,6 +16,8 @@ class PendingConfigs:
     def __init__(self) -> None:
         self.queries: list[int] = []
         self._tokens: dict[int, int] = {}
+        self._following: ConfigState | None = None
+        """The latest reply to a request for the Config `after` a message."""
 
     def __len__(self) -> int:
         return len(self._tokens)
@@ -30,6 +32,9 @@ class PendingConfigs:
 
     def on_reply(self, state: ConfigState) -> list[Completion]:
         """Complete the queries with the leader's reply. A reply without a Config answers another request."""
+        if state.after:
+            self._following = state
+            return []
         return [] if not state.config else [Completion(token, outcome=state) for token in self.take_queries()]
 
     def take_queries(self) -> list[int]:
@@ -47,7 +52,8 @@ class PendingConfigs:
         for number in [number for number in self._tokens if number <= upto or number in excepted]:
             exception = excepted.get(number)
             error = None if exception is None else refusal_error(exception.reason)
-            completions.append(Completion(self._tokens.pop(number), is_stable=error is None, error=error))
+            state = self._following if self._following and self._following.after >= number else None
+            completions.append(Completion(self._tokens.pop(number), error is None, state, error))
         return completions
 
     def fail(

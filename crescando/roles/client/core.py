@@ -77,6 +77,7 @@ from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.config_cache import ConfigCache
 from crescando.roles.client.reads.detours import REPEATS_MAX, Detours
 from crescando.roles.client.reads.direct import DirectReads
+from crescando.roles.client.reads.proximity import Proximity
 from crescando.roles.client.reads.replica import DIRECT_REPLIES, not_connected
 from crescando.roles.client.session_writes import SessionWrites
 from crescando.roles.client.suspicion import Suspicions
@@ -178,7 +179,8 @@ class Client:
         self._storage_watch = StorageWatch(storages, self.limits.give_up_s, self.limits.alone_s)
         self.suspicions = Suspicions(self._storages, self.reachable)
         self.config_cache = ConfigCache(me, config_type)
-        self.detours = Detours(self.suspicions, self.config_cache)
+        self._proximity = Proximity(self.reachable)
+        self.detours = Detours(self.suspicions, self.config_cache, self._proximity)
         self._inquiries = Inquiries(self.limits, self.suspicions)
         self._pages = PageAssembler()
         self._direct = DirectReads(me, self.limits, self.detours)
@@ -261,6 +263,14 @@ class Client:
         self.writes.record_config(payload, tables, number, self._operations.lowest(number))
         self._submit([Message(self.me, number, MessageKind.CONFIG, -1, (), 0, payload)], b"")
         return number
+
+    def request_config_after(self, number: int) -> None:
+        """Ask that the completion of a configuration message have the resulting `ConfigState` as its outcome.
+
+        It has none if the leader or the connection changes meanwhile.
+        """
+        if self.multicast.lead is not None:
+            self._out.send.append((self.multicast.lead, ConfigRequest(after=number)))
 
     def query_config(self, token: int) -> None:
         """Request the current Config from the leader; the outcome is a `ConfigState`."""
@@ -408,10 +418,15 @@ class Client:
                 self._on_long_tables(peer, message)
             case Pong():
                 self.suspicions.on_pong(peer, now_s - message.sent_s)
+                if peer in self.reachable:
+                    self._proximity.on_pong(peer, now_s - message.sent_s)
             case ChunkAck() | FetchChunk() | StagingReply():
                 self._uploader.on_message(peer, message)
             case QuorumStatus():
                 self._quorum.on_quorum(peer, is_there=message.has_leader)
+            case ConfigState() if message.after:
+                self.config_cache.update(message.position, message.config)
+                self._configs.on_reply(message)
             case ConfigState():
                 self.config_cache.on_reply(message.position, message.config)
                 if message.config:
@@ -529,6 +544,7 @@ class Client:
             sent = packing.submission(self.me, first, self.multicast.acknowledged, self._offsets)
             if READ in run.states:
                 self.writes.last_read = run.last
+                self._before_reads(self._operations.n)
                 sent = self.detours.diverted(sent)
                 run.keep_route(sent, self._now_s)
             # A write matters only to the reads before it.
@@ -537,8 +553,14 @@ class Client:
             self._operations.add(run)
             self.multicast.submit(sent)
 
+    def _before_reads(self, n_in_flight: int) -> None:
+        if len(self.reachable) > 1:
+            pinged = self._proximity.before_reads(self._now_s, n_in_flight)
+            self._out.send += [(peer, Ping(self._now_s)) for peer in pinged]
+
     def _send_direct(self, now_s: float) -> None:
         """Send the snapshot and basic reads that no longer wait for an earlier write of the session."""
+        self._before_reads(self._operations.n + len(self._direct))
         result = self._direct.flush(
             now_s,
             lead=self.multicast.lead,
@@ -564,6 +586,8 @@ class Client:
         if self._direct.is_active:
             self._direct.record_latency(results, now_s)
         pages: tuple[Rows | Partials, ...] = results.rows + results.partials
+        if pages:
+            self._proximity.on_results(results.process, now_s)
         for page in pages:
             others: Iterable[ReadReply]
             if self._pages or page.part or page.has_more or not len(page.number):

@@ -154,6 +154,8 @@ class ConfigRequest(msgspec.Struct, frozen=True, array_like=True, tag="config-re
     sent_s: float = 0.0
     successor: ProcessId | None = None
     """The router that should lead instead, if the sender is a supervisor that finds the leader slow."""
+    after: int = 0
+    """The number of a message of the sender. If set, the leader replies once that message is in the log."""
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag="outdated"):
@@ -189,6 +191,8 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
     sent_s: float = 0.0
     """That of the request."""
     usage: Usage = NO_USAGE
+    after: int = 0
+    """If the request had one, the last number of its sender that is in the log."""
 
 
 class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to"):

@@ -96,6 +96,9 @@ ECAST_MESSAGES = frozenset(
 PULSES_MAX = 256
 """Maximum number of heartbeats per pulse. Further connections are served round-robin."""
 
+AWAITED_MAX = 64
+"""The changes of one sender for which a reply is held. For earlier ones, it must request the Config again."""
+
 
 class Router(Generic[C]):
     """The I/O-free core of a router process. `config` is the Config before the first message."""
@@ -124,6 +127,7 @@ class Router(Generic[C]):
         self.presence = LeaderPresence(self.limits.leaderless_s)
         self._connected: dict[ProcessId, str] = {}  # Each with the version that it has stated.
         self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
+        self._awaited: dict[ProcessId, deque[int]] = {}  # By sender, the values of `ConfigRequest.after`.
         self._lead_ballot: Ballot | None = None  # Set while this router acts as the leader.
         self._must_reset = False  # Whether a snapshot has invalidated the leader state.
         self._credit_for = (-1, -1), 0  # The last arguments and result of `RouterLimits.credit`.
@@ -208,6 +212,7 @@ class Router(Generic[C]):
         self.relayed.close(peer, self._out)
         self._connected.pop(peer, None)
         self._acknowledged.pop(peer, None)
+        self._awaited.pop(peer, None)
         self.reads.on_disconnected(peer)
         self.leases.on_disconnected(peer)
         if self.locks is not None:
@@ -289,6 +294,9 @@ class Router(Generic[C]):
                     peer, message, is_leader=self._is_leading, next_round=next_round, now_s=now_s
                 ):
                     self._out.reset.append(peer)
+            case ConfigRequest() if message.after:
+                if self._is_leading and peer in self._connected:
+                    self._awaited.setdefault(peer, deque(maxlen=AWAITED_MAX)).append(message.after)
             case ConfigRequest():
                 self._on_config_request(peer, message, now_s)
             case LeaseRequest():
@@ -677,8 +685,22 @@ class Router(Generic[C]):
             self._forward()
         if now_s >= self._pulse_at_s:
             self._pulse(now_s)
+        if self._awaited:
+            self._report_configs()
         if self.log.settled:
             self._report_stable()
+
+    def _report_configs(self) -> None:
+        """Send the Config to the senders whose changes it now includes, before these are reported stable."""
+        mseq = self.log.mseq
+        for peer, numbers in list(self._awaited.items()):
+            learned = mseq.learned_of(peer)
+            if numbers[0] <= learned:
+                self._out.send.append((peer, ConfigState(mseq.position, mseq.config.encode(), after=learned)))
+            while numbers and numbers[0] <= learned:
+                numbers.popleft()
+            if not numbers:
+                del self._awaited[peer]
 
     def _follow(self, now_s: float) -> None:
         """Track the leader's presence, as a follower."""
@@ -720,6 +742,7 @@ class Router(Generic[C]):
         self.reads.change_leadership()
         self.leases.clear()
         self._critics.clear()
+        self._awaited.clear()
         for peer in self._connected:
             # Deliver nothing until the destination reports its position, since another leader may have served
             # it.

@@ -1,5 +1,7 @@
 """Route reads around the storage processes that this client suspects, and find those that wait for one.
 
+While there are none, route them to the nearest replicas.
+
 The Config chooses a read's replicas by its replica offset, so the client tries offsets on its cached Config.
 Routers take no part in this, and a stale Config costs only time.
 """
@@ -10,9 +12,11 @@ from collections.abc import Iterator, Mapping
 from math import inf
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.protocol.requests import Request
 from crescando.roles.client.reads.config_cache import ConfigCache
+from crescando.roles.client.reads.proximity import LOAD_MAX, Proximity
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
@@ -23,6 +27,9 @@ from crescando.types import FULL_RING, MessageKind, ProcessId, Scope
 
 OFFSETS_MAX = 32
 """Number of replica offsets tried for a read."""
+
+NEAR_OFFSETS_MAX = 5
+"""Those tried in search of a near replica. Consecutive offsets select different ones."""
 
 REPEATS_MAX = 3
 """A read that has been repeated this often is no longer repeated on mere suspicion."""
@@ -42,8 +49,8 @@ SILENCE_S_EACH = 0.0002
 class Detours:
     """Applies one client's `suspicions` to its reads of all isolation levels."""
 
-    def __init__(self, suspicions: Suspicions, cache: ConfigCache) -> None:
-        self.suspicions = suspicions
+    def __init__(self, suspicions: Suspicions, cache: ConfigCache, proximity: Proximity) -> None:
+        self.suspicions, self.proximity = suspicions, proximity
         self.config_cache = cache
         self._suspects: dict[ProcessId, float] = {}
         self._requested_s = -inf
@@ -64,8 +71,11 @@ class Detours:
 
     def diverted(self, sent: Submission) -> Submission:
         """Return a submission whose reads avoid the suspects where other replicas can serve them."""
-        if not self.suspicions.suspects or (config := self.config_cache.config) is None or sent.has_config:
+        suspects, preferred = self.suspicions.suspects, self.proximity.preferred
+        if not (suspects or preferred) or (config := self.config_cache.config) is None or sent.has_config:
             return sent
+        if not suspects:
+            return sent if len(sent) > LOAD_MAX else _nearest(config, sent, preferred)
         routes = route(config, sent, 0, len(sent))
         changed = {slot: message for slot, _, message in self._detours(config, sent, routes)}
         if not changed:
@@ -144,6 +154,20 @@ class Detours:
             worked_s = min(since_s - sent_s, SILENCE_S_MAX)
             needed_s = max(worked_s, SILENCE_S_LARGE if _may_be_large(read) else 0.0)
         return since_s + needed_s
+
+
+def _nearest(config: Config, sent: Submission, near: frozenset[ProcessId]) -> Submission:
+    """Give each read of a submission the first offset that selects only near processes, if any does."""
+    offsets, is_far = sent.replica_offset.copy(), sent.kind == MessageKind.READ
+    for shift in range(NEAR_OFFSETS_MAX):
+        tried = sent.replica_offset + np.uint32(shift)
+        routes = route(config, replace(sent, replica_offset=tried), 0, len(sent))
+        are_near = np.array([isinstance(each, Refusal) or near.issuperset(each) for each in routes.routes])
+        found = is_far & are_near[routes.group]
+        offsets[found], is_far = tried[found], is_far & ~found
+        if not is_far.any():
+            break
+    return replace(sent, replica_offset=offsets)
 
 
 def _may_be_large(read: Request) -> bool:

@@ -27,6 +27,7 @@ from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S, ConfigCache
 from crescando.roles.client.reads.detours import Detours
 from crescando.roles.client.reads.latency import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
+from crescando.roles.client.reads.proximity import Proximity
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.records import TokenBatch, WriteBarrier
 from crescando.roles.limits import ClientLimits
@@ -449,7 +450,10 @@ def test_a_read_does_not_inherit_the_deadline_of_those_queued_before_it() -> Non
 
 def test_a_read_does_not_inherit_the_refusal_of_a_read_that_waits_for_its_retry() -> None:
     reader = BasicReader(
-        ME, itertools.count(1), ClientLimits(), Detours(Suspicions((), ()), ConfigCache(ME, Rubberband))
+        ME,
+        itertools.count(1),
+        ClientLimits(),
+        Detours(Suspicions((), ()), ConfigCache(ME, Rubberband), Proximity(())),
     )
     barrier, without_table = WriteBarrier(0), layout(has_table=False).encode()
 
