@@ -75,6 +75,7 @@ class _Want:
     is_exact: bool
     done: Promise[range]
     is_claim: bool = False
+    is_tentative: bool = False
     key: tuple[int, int] = field(init=False)
     terms: _Terms = field(init=False)
 
@@ -174,11 +175,17 @@ class _Reserve:
         if want.column.sequence_id >= 0 and want.n and want.room(_end(values)) < 0:
             return None  # A wider column has reserved the values.
         self.calls[0] += 1
-        if want.is_claim and values.start != self.issued + values.step:
+        if want.is_claim and (want.is_tentative or values.start != self.issued + values.step):
             self.claims[want] = values
         else:
             self._issue(_end(values), values.step)
         return values
+
+    def expected_start(self, want: _Want) -> int | None:
+        """Return the first value that a new request will receive, unless another store interferes."""
+        if not self.stamp or self.waiting or self.restart is not None:
+            return None
+        return self._values(want).start
 
     def settle(self, want: _Want, stored: int | None) -> bool:
         """End a claim and issue its values up to `stored`; return whether any are left to be returned."""
@@ -248,10 +255,22 @@ class SequenceRequests(CatalogRequests):
         self._queue_want(want)
         return want.done
 
-    def claim_values(self, schema: TableSchema, column: ColumnDef, n: int, beyond: int) -> Claim:
+    def claim_values(
+        self,
+        schema: TableSchema,
+        column: ColumnDef,
+        n: int,
+        beyond: int | None,
+        *,
+        is_tentative: bool = False,
+    ) -> Claim:
         assert column.identity is not None
         want = _Want(self, schema, column, column.identity, n, beyond, bool(n), Promise(), is_claim=True)
-        return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want))
+        want.is_tentative = is_tentative
+        with self.reserves.lock:
+            known = self.reserves.by_key.get(want.key)
+            expected = None if known is None else known.expected_start(want)
+        return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want), expected)
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
         key, terms = _counter_of(schema, column)

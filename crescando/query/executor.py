@@ -307,6 +307,11 @@ class Executor:
         return self._home.current_values
 
     @property
+    def has_replica(self) -> bool:
+        """See `SqlRunner.has_replica`."""
+        return self._home.has_replica
+
+    @property
     def is_idle(self) -> bool:
         """Whether no statement is queued for the worker."""
         return not self._queued
@@ -584,6 +589,30 @@ class Executor:
                     return self.submit(text, params, planned_for, may_stream=may_stream)
                 return self._or_stream(started, text, params, planned_for) if plan.is_capped else started
         return self.submit(text, params, planned_for, may_skip_log=True, may_stream=may_stream)
+
+    def anticipate(self, statements: Iterable[tuple[Source, Any, PlannedFor | None]]) -> int:
+        """See `SqlRunner.anticipate`."""
+        from crescando.query.writes.base import WritePlan
+        from crescando.transactions.buffer.anticipation import Announced
+
+        if (transaction := self._transaction) is None or self._queued:
+            return 0
+        announced = []
+        with suppress(StatementError):  # The statement reports it in its turn.
+            for text, params, planned_for in statements:
+                catalog = verified(transaction.catalog(), planned_for)
+                found = self._lookup(text, catalog, planned_for is not None)
+                plan = (
+                    found
+                    if isinstance(found, SqlPlan)
+                    else self._plan(found, catalog, planned_for is not None)
+                )
+                values = plan.literals if isinstance(plan, _LiftedPlan) else params
+                if not (isinstance(plan := _shared(plan), WritePlan) and plan.is_immediate) or plan.functions:
+                    break
+                announced.append(Announced(plan.request(values), plan, values))
+        transaction.anticipate(announced)
+        return len(announced)
 
     def _or_stream(self, started: Any, text: Source, params: Params, planned_for: PlannedFor | None) -> Any:
         """Return the result of a capped query, or a handle that opens a stream if it exceeds the cap."""

@@ -17,7 +17,7 @@ from crescando._clock import time
 from crescando._threads import Future
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.batches import writes_of
+from crescando.client.execution.batches import combine_writes, writes_of
 from crescando.client.execution.dispatcher import READER, Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import DdlWaits, ddl_waits
@@ -45,6 +45,7 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions import write_paths
+from crescando.transactions.buffer.anticipation import Announced
 from crescando.transactions.buffer.enforcement import Enforcement
 from crescando.transactions.buffer.layout import Values, layout_of
 from crescando.transactions.buffer.overlay import Overlay
@@ -495,6 +496,13 @@ class TransactionDispatcher(Dispatcher):
         self.advance()
         return StatementFlight(self, statement, 0)
 
+    def anticipate(self, statements: Sequence[Announced]) -> None:
+        """Queue one batch that asks for all that the next calls of `send_one` will need."""
+        if self.can_continue and self.mode.is_read_committed and not self.mode.is_read_only:
+            with self.lock:
+                self._queue.append(QueuedStatement(self._runner.anticipate(statements), False))
+            self.advance()
+
     def send(
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
     ) -> list[OperationFuture]:
@@ -712,13 +720,24 @@ class TransactionDispatcher(Dispatcher):
         if is_partial:
             overlay = self._work.overlay_for(parts[0][0])
             overlay.is_partial = bool(overlay.layout.key_indices)
-        if self._locker is not None and len(parts) == len(parts[0]) == 1:
-            outcome = yield from self._runner.on_row(parts[0][0], is_alone=True, has_keys=has_keys)
-            if type(outcome) is not Request:
-                return [outcome]
-            parts = [[outcome]]
-        steps = self._runner.buffer(None, parts, sources, rows_max)
-        return (yield from steps if self._locker is None else self._runner.locking(self._locker, steps))
+        if (locker := self._locker) is None:
+            return (yield from self._runner.buffer(None, parts, sources, rows_max))
+
+        def buffered(writes: list[list[Request]]) -> Steps[list[WriteOutcome]]:
+            return self._runner.locking(locker, self._runner.buffer(None, writes, sources, rows_max))
+
+        if len(parts) > 1:
+            return (yield from buffered(parts))
+        request = parts[0][0] if len(parts[0]) == 1 else combine_writes(parts[0])
+
+        def run(complete: Request, is_generated: bool) -> Steps[list[WriteOutcome]]:
+            are_supplied = has_keys and not is_generated
+            outcome = yield from self._runner.on_row(complete, is_alone=True, has_keys=are_supplied)
+            return (yield from buffered([writes_of(outcome)])) if type(outcome) is Request else [outcome]
+
+        if not self.mode.is_read_committed:
+            return (yield from run(request, False))
+        return (yield from self._runner.anticipated(Announced(request), run))
 
     def load_steps(
         self, parts: list[list[Request]], sources: Sequence[Rebindable]
@@ -880,6 +899,8 @@ class TransactionDispatcher(Dispatcher):
             # It is still unsettled if the caller has stopped waiting.
             if self._runner.generation is not None:
                 self._runner.generation.settle()
+            if self._work.anticipation is not None:
+                self._work.anticipation.settle_claims()
         self._finalizer.disarm()
 
 

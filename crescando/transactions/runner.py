@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -30,6 +30,7 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
+from crescando.transactions.buffer.anticipation import Announced, Anticipation, may_ask_repeatedly
 from crescando.transactions.buffer.conflicts import depends_on_rows, write_resolving
 from crescando.transactions.buffer.enforcement import Write
 from crescando.transactions.buffer.layout import layout_of
@@ -92,12 +93,43 @@ class StatementRunner:
 
     def with_locks(self, request: Request, source: Rebindable, inputs: Any) -> Steps[list[Any]]:
         """Run one request of READ COMMITTED with locks, by `on_row` if possible."""
-        outcome = yield from self.on_row(request)
-        if type(outcome) is not Request:
-            return [outcome]
-        is_write = request.shape.kind is not Kind.READ
-        steps = self.execute(None, [writes_of(outcome)], (source,), (inputs,), is_write)
-        return (yield from self.statement(steps, []))
+
+        def run(complete: Request, is_generated: bool) -> Steps[list[Any]]:
+            outcome = yield from self.on_row(complete, has_keys=not is_generated)
+            if type(outcome) is not Request:
+                return [outcome]
+            is_write = request.shape.kind is not Kind.READ
+            steps = self.execute(None, [writes_of(outcome)], (source,), (inputs,), is_write)
+            return (yield from self.statement(steps, []))
+
+        return self.anticipated(Announced(request, source, inputs), run)
+
+    def anticipated(self, statement: Announced, run: Callable[[Request, bool], Steps[V]]) -> Steps[V]:
+        """Ask in one batch for what a statement needs, and `run` the result of `begin_statement`."""
+        if (ahead := self._work.anticipation) is None:
+            return run(statement.request, False)
+        return self._run_anticipated(ahead, statement, run)
+
+    def _run_anticipated(
+        self, ahead: Anticipation, statement: Announced, run: Callable[[Request, bool], Steps[V]]
+    ) -> Steps[V]:
+        if not ahead.is_active and may_ask_repeatedly(statement.request):
+            yield from self.anticipate([statement])
+        if not ahead.is_active:
+            return (yield from run(statement.request, False))
+        has_failed = True
+        try:
+            result = yield from run(*ahead.begin_statement(self._work, statement))
+            has_failed = False
+        finally:
+            ahead.end_statement(has_failed=has_failed)
+        return result
+
+    def anticipate(self, statements: Sequence[Announced]) -> Steps[list[Any]]:
+        """Prepare the next statements, instead of any others; see `Anticipation`."""
+        if (ahead := self._work.anticipation) is not None and self._locker is not None:
+            yield from self.locking(self._locker, ahead.prepare(self._work, statements))
+        return [None]
 
     def lock_one(self, request: Request, strength: LockStrength) -> Steps[list[Any]]:
         """Lock and read one row, by `on_row` if possible."""

@@ -30,6 +30,7 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
+from crescando.transactions.buffer.anticipation import Anticipation
 from crescando.transactions.buffer.blind_updates import BlindUpdates
 from crescando.transactions.buffer.enforcement import Enforcement
 from crescando.transactions.buffer.keyless_locking import KeylessLockingOverlay
@@ -66,6 +67,8 @@ class Workspace:
     locker: Locker | None = None
     rounds: Rounds
     """Set together with `locker`."""
+    anticipation: Anticipation | None = None
+    """Also set, unless the store runs in this process and so needs no round trips."""
     draft: Draft | None = None
     forks: ForkedTables | None = None
     may_fork = True
@@ -96,6 +99,8 @@ class Workspace:
         if mode.locks:
             self.rounds = Rounds.of(home)
             self.locker = Locker(self.rounds.locks, home.locking, home.party)
+            if not home.has_replica:
+                self.anticipation = Anticipation(self.locker)
 
     @property
     def table_locks(self) -> TableLocks:

@@ -57,6 +57,8 @@ class Claim(NamedTuple):
 
     values: Promise[range]
     settle: Callable[[int | None], Promise[None]]
+    expected: int | None = None
+    """The first value, unless another store has advanced the counter; None if that is unknown."""
 
 
 class Backend(Protocol):
@@ -287,8 +289,16 @@ class Backend(Protocol):
         """
         ...
 
-    def claim_values(self, schema: TableSchema, column: ColumnDef, n: int, beyond: int) -> Claim:
-        """Like `take_values`, but tentative if `beyond` is ahead of the counter."""
+    def claim_values(
+        self,
+        schema: TableSchema,
+        column: ColumnDef,
+        n: int,
+        beyond: int | None,
+        *,
+        is_tentative: bool = False,
+    ) -> Claim:
+        """Like `take_values`, but tentative on request, or if `beyond` is ahead of the counter."""
         ...
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:

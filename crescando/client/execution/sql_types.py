@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from crescando.client.data.answer import Answer
@@ -60,6 +60,18 @@ class SqlRunner(Protocol):
 
         If it `may_stream`, the handle of a query can yield an `AnswerStream` instead of a large `Answer`. No
         other statement may then start until the handle has yielded its result.
+        """
+        ...
+
+    @property
+    def has_replica(self) -> bool:
+        """Whether the store runs in this process with one replica, so that lookups need no round trips."""
+        ...
+
+    def anticipate(self, statements: Iterable[tuple[Any, Any, Mapping[str, TableSchema | None]]]) -> int:
+        """Announce the open transaction's next calls of `run_or_submit`, so that they share round trips.
+
+        This replaces any earlier announcement. Return how many of them, from the first, can share those.
         """
         ...
 

@@ -6,7 +6,7 @@ blocking and `wait_async` by awaiting. A timeout does not cancel the operation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
@@ -102,6 +102,25 @@ def result_steps(future: Future[T] | Promise[T]) -> Steps[T]:
 def completion_steps(*awaited: Waitable) -> Steps[None]:
     """Wait until some requests are done, whether or not they succeed."""
     yield from awaited
+
+
+def together(concurrent: Sequence[Steps[T]]) -> Steps[list[T]]:
+    """Run several steps so that their waits overlap, and return their results."""
+    running, results, awaited = dict(enumerate(concurrent)), dict[int, T](), dict[int, Waitable]()
+    try:
+        while running:
+            for at in [each for each in running if each not in awaited or awaited[each].done()]:
+                try:
+                    awaited[at] = next(running[at])
+                except StopIteration as stop:
+                    results[at] = stop.value
+                    del running[at]
+            if running:
+                yield awaited[next(iter(running))]
+    finally:
+        for each in running.values():
+            each.close()
+    return [results[at] for at in range(len(concurrent))]
 
 
 def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], None] | None = None) -> T:

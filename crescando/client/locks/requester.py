@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass
 
 from crescando._clock import time
@@ -77,6 +77,10 @@ class Requester(ClientHolder):
         Why it has lost its locks.
     """
 
+    before_waiting: Callable[[], None] | None = None
+    """Called before a request that may have to wait for a holder."""
+    requested: set[Name] | None = None
+    """If set, it receives every name that is requested, even if that is held already."""
     _is_cancelled = _is_closed = False
     _received: frozenset[Name] = frozenset()
     """The implicit locks that are becoming explicit, which no rollback to a mark releases."""
@@ -126,6 +130,8 @@ class Requester(ClientHolder):
 
     def try_acquire(self, name: Name, strength: LockStrength) -> bool:
         """Take a lock if that needs no wait."""
+        if self.requested is not None:
+            self.requested.add(name)
         if self.held.get(name, -1) >= strength:
             return True
         self._n_requests += 1
@@ -166,6 +172,8 @@ class Requester(ClientHolder):
         A busy name ends it, unless it `skips`. If the result `is_final`, so that the application sees it, a
         release that another client has yet to send does not count as busy.
         """
+        if self.requested is not None:
+            self.requested.update(names)
         wants_many = len(names) >= TOGETHER_MIN and (n_wanted is None or n_wanted >= len(names))
         if wants_many and (yield from self._take_together(names, strength)):
             return list(range(len(names)))
@@ -276,6 +284,8 @@ class Requester(ClientHolder):
     ) -> Steps[LockedRow | None]:
         """Take a lock. Return the previous holder's row if it has just committed or lent one."""
         table, queues, examination = self.table, self._queues, None
+        if self.before_waiting is not None and not self.try_acquire(name, strength):
+            self.before_waiting()
         while True:
             if table.implicit:
                 yield from self.examine([name])
@@ -297,6 +307,8 @@ class Requester(ClientHolder):
 
     def acquire_all(self, names: Sequence[Name], strength: LockStrength) -> Steps[dict[Name, LockedRow]]:
         """Like `acquire`, for names of one table, in order."""
+        if self.requested is not None:
+            self.requested.update(names)
         if len(names) >= TOGETHER_MIN:
             names = [each for each in names if self.held.get(each, -1) < strength] if self.held else names
             if len(names) >= TOGETHER_MIN and (yield from self._take_together(names, strength)):
@@ -353,6 +365,8 @@ class Requester(ClientHolder):
 
     def lock_table(self, table: int, mode: LockMode, *, is_courteous: bool = False) -> Steps[bool]:
         """Lock a table, and return whether that may have needed a wait. See `Courtesy` for the option."""
+        if self.before_waiting is not None and not self.try_lock_table(table, mode):
+            self.before_waiting()
         with self.table.mutex:
             if self.try_lock_table(table, mode):
                 return False
@@ -375,6 +389,8 @@ class Requester(ClientHolder):
         self, lock: LoggedLock, table: TableSchema | None = None, *, wants_rows: bool = True
     ) -> Steps[None]:
         """Wait for a lock in the Config, which may be that of a `table`; see `Waiter`."""
+        if self.before_waiting is not None:
+            self.before_waiting()
         waiter = Waiter(table=table, wants_rows=wants_rows)
         wait = LoggedWait(self, lock, since_s=time.monotonic(), context=waiter)
         with self.table.mutex:

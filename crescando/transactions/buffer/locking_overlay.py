@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, outcome_of, physical_rows
@@ -44,6 +44,15 @@ from crescando.transactions.versions import bound_to
 from crescando.types import NO_POSITION, Position
 
 
+class TentativeLock(NamedTuple):
+    """A lock that is kept only if its values are written. Without `columns`, it is that of a row."""
+
+    columns: Key
+    values: Values
+    name: Name
+    before: LockStrength | None
+
+
 class LockingOverlay(KeyedOverlay):
     """`_locked` holds the stored rows that the commit validates; `_base` can also have outdated ones."""
 
@@ -62,8 +71,10 @@ class LockingOverlay(KeyedOverlay):
         """What the commit validates: the locked rows, and the results of probes."""
         self._digests: dict[RecordedRead, Sequence[Values]] = {}
         """The checks and keys of rows that are locked but too many to keep."""
-        self._tentative: list[tuple[Key, Values, Name, LockStrength | None]] = []
-        """The locks of the current statement that it keeps only if it writes their values."""
+        self._tentative: list[TentativeLock] = []
+        """Those of the current statement."""
+        self.prefetched: dict[tuple[Lookup, Values], tuple[list[Values], Position]] = {}
+        """The lookups that an `anticipation.Anticipation` has made under its locks."""
         self._is_replayable = True
         """Whether the commit can run the current write again with the same effect."""
 
@@ -84,6 +95,9 @@ class LockingOverlay(KeyedOverlay):
         """Read some rows in the next round, which can return further ones."""
         if not self.has_stored_rows:
             return {}
+        if self.prefetched and values and all((lookup, each) in self.prefetched for each in values):
+            self.reads.position = min(self.prefetched[lookup, each][1] for each in values)
+            return {each: rows for each in values if (rows := self.prefetched[lookup, each][0])}
         after = self.locker.read_after(self.layout.shared_id)
         found, self.reads.position = yield from self._rounds.look_up(lookup, values, after)
         return found
@@ -136,7 +150,7 @@ class LockingOverlay(KeyedOverlay):
         if strength is LockStrength.NO_KEY_UPDATE:
             for each, name in zip(listed, names, strict=True):
                 if (before := self.locker.held.get(name)) is None or before < strength:
-                    self._tentative.append((columns, each, name, before))
+                    self._tentative.append(TentativeLock(columns, each, name, before))
         yield from self.locker.acquire_all(names, strength)
 
     def claim(
@@ -157,7 +171,7 @@ class LockingOverlay(KeyedOverlay):
             del listed[len((yield from locker.attempt(names, strength))) :]
         for key, name, before in zip(listed, names, strengths, strict=False):
             if before is None or before < strength:
-                self._tentative.append(((), key, name, before))
+                self._tentative.append(TentativeLock((), key, name, before))
             if key in self._locked or key in self._rows:
                 continue
             if (passed := passed_rows.get(name)) is not None and passed.layout is layout:
@@ -182,7 +196,7 @@ class LockingOverlay(KeyedOverlay):
             return (yield from self._share_keys(list(dict.fromkeys(keys))))
         yield from self.claim(keys, strength)
         existing = {key for key, row in self._current(keys) if row is not None}
-        self._tentative = [each for each in self._tentative if each[0] or each[1] not in existing]
+        self._tentative = [each for each in self._tentative if each.columns or each.values not in existing]
         return list(existing)
 
     def lock_unfetched(self, keys: Sequence[Values], strength: LockStrength) -> Steps[bool]:
@@ -217,10 +231,20 @@ class LockingOverlay(KeyedOverlay):
     def _identities_with(self, columns: Key, values: Sequence[Values]) -> Steps[list[Values]]:
         return self.probe(columns).stored_keys(values)
 
+    def hold_tentatively(self, lock: TentativeLock) -> None:
+        """Treat a lock as one that the current statement has taken."""
+        self._tentative.append(lock)
+
     def end_statement(self, *, has_failed: bool) -> None:
         """Release the rows and values that a statement has locked but not written."""
-        tentative, self._tentative, unused = self._tentative, [], {}
-        for columns, values, name, before in () if has_failed else reversed(tentative):
+        tentative, self._tentative = self._tentative, []
+        if not has_failed:
+            self.release_unused(tentative)
+
+    def release_unused(self, locks: Sequence[TentativeLock]) -> None:
+        """Release those of some locks whose rows or values the transaction has not written."""
+        unused = {}
+        for columns, values, name, before in reversed(locks):
             if not columns and values not in self._rows:
                 unused[name] = before
                 if before is None or before is LockStrength.KEY_SHARE:

@@ -12,7 +12,7 @@ sent.
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, _get_running_loop
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -65,6 +65,10 @@ class _Batch:
     after: int | None = 0
 
 
+def _end_batch(batch: _Batch, _sent: Pending) -> None:
+    batch.done.set_result(None)
+
+
 class Rounds:
     """The rounds of the sessions that share a backend. It is thread-safe."""
 
@@ -100,21 +104,34 @@ class Rounds:
             now := self._backend.read_now(*lookup.statement(values, self._seed), after)
         ):
             return lookup.grouped(now[1]), Position(now[0])
-        if len(values) > SHARED_MAX:
-            batch = _Batch(dict.fromkeys(values))
-            batch.sent.add_done_callback(lambda _: batch.done.set_result(None))
-            self._backend.submit_batch([lookup.read(batch.values, self._next_seed())], [batch.sent])
-        else:
+        return (yield from self.look_up_all({lookup: values}, after))[lookup]
+
+    def look_up_all(
+        self, wanted: Mapping[Lookup, Sequence[Values]], after: int | None = None
+    ) -> Steps[dict[Lookup, tuple[Found, Position]]]:
+        """Like `look_up`, for several lookups that share a round trip."""
+        batches, results = dict[Lookup, _Batch](), {}
+        if sum(map(len, wanted.values())) > SHARED_MAX:
+            for lookup, values in wanted.items():
+                batches[lookup] = batch = _Batch(dict.fromkeys(values))
+                batch.sent.add_done_callback(partial(_end_batch, batch))
+            reads = [lookup.read(batch.values, self._next_seed()) for lookup, batch in batches.items()]
+            self._backend.submit_batch(reads, [batch.sent for batch in batches.values()])
+        elif wanted:
             with self._mutex:
-                batch = self._batches.get(lookup) or self._batches.setdefault(lookup, _Batch())
-                batch.values.update(dict.fromkeys(values))
-                batch.after = None if after is None or batch.after is None else max(after, batch.after)
+                for lookup, values in wanted.items():
+                    batch = self._batches.get(lookup) or self._batches.setdefault(lookup, _Batch())
+                    batch.values.update(dict.fromkeys(values))
+                    batch.after = None if after is None or batch.after is None else max(after, batch.after)
+                    batches[lookup] = batch
             self._send_soon()
-        yield batch.done
-        if batch.found is None:
-            outcome = batch.sent.result()
-            batch.position, batch.found = outcome.position, lookup.grouped(physical_rows(outcome))
-        return batch.found, Position(batch.position)
+        for lookup, batch in batches.items():
+            yield batch.done
+            if batch.found is None:
+                outcome = batch.sent.result()
+                batch.position, batch.found = outcome.position, lookup.grouped(physical_rows(outcome))
+            results[lookup] = batch.found, Position(batch.position)
+        return results
 
     def read(self, request: Request) -> Steps[list[Values]]:
         """Return the current rows of a read that is not part of a round."""

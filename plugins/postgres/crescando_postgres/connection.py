@@ -7,7 +7,7 @@ import hmac
 import secrets
 import select
 import struct
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -374,7 +374,9 @@ class Connection(asyncio.BufferedProtocol):
             timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando", sequential=True
         )
         try:
-            self._session = Session(subsession, output, parameters, login, is_read_only, server.shared)
+            self._session = Session(
+                subsession, output, parameters, login, is_read_only, server.shared, self._received
+            )
         except BaseException:
             subsession.close()
             raise
@@ -421,6 +423,16 @@ class Connection(asyncio.BufferedProtocol):
             if n_handled >= _TURN_MESSAGES and monotonic() > turn_ends_at:
                 await asyncio.sleep(0)
                 n_handled, turn_ends_at = 0, monotonic() + _TURN_S
+
+    def _received(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the complete messages that the session has yet to handle, without consuming them."""
+        buffer, start = self._input, 0
+        while start + _HEADER.size <= len(buffer):
+            kind, size = _HEADER.unpack_from(buffer, start)
+            if size < 4 or (end := start + size + 1) > len(buffer):
+                return
+            yield kind, bytes(buffer[start + _HEADER.size : end])
+            start = end
 
     async def _read_large_body(self, size: int) -> bytes:
         """Receive a message that counts against the server's limit, by the bytes that have arrived."""

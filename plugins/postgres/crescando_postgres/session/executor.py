@@ -82,7 +82,7 @@ class Executor:
         shared: Shared,
     ) -> None:
         self._store, self._output, self._shared = store, output, shared
-        self._has_revoked = False
+        self._has_revoked, self._is_embedded = False, store.sql_runner().has_replica
         store.locking.is_default = True
         self._locking, self._runner = store.locking, store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
@@ -365,10 +365,19 @@ class Executor:
         clock: Clock | None = None,
     ) -> Any:
         """Return the store's result of a statement, or a handle for it. That of DDL is always a handle."""
-        translated = plan.translated
-        source, clock = translated.source, clock or self.settings.clock
         for warning in plan.sources.warnings:
             self._warn(warning)
+        clock, *statement = self._for_store(plan, parameters, session, clock or self.settings.clock)
+        # Effects on the session, such as set_config(), are applied when the whole query has run.
+        may_stream = plan.translated.kind == "query" and session is None
+        return clock.run(self._runner.run_or_submit, *statement, may_stream)
+
+    def _for_store(
+        self, plan: Plan, parameters: tuple[Any, ...], session: catalog.Session | None, clock: Clock
+    ) -> tuple[Clock, Any, Any, Any]:
+        """Return the clock under which the store runs a statement, its source, its values and its tables."""
+        translated = plan.translated
+        source = translated.source
         used = self.guard.approve(translated) if self.settings.path.role else translated.used
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
             clock = clock._replace(zone=plan.zone)
@@ -378,9 +387,29 @@ class Executor:
         if not translated.is_direct:
             clock = clock.started()  # Binding can read the time, which must not precede now().
             source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
-        # Effects on the session, such as set_config(), are applied when the whole query has run.
-        may_stream = translated.kind == "query" and session is None
-        return clock.run(self._runner.run_or_submit, source, values, used, may_stream)
+        return clock, source, values, used
+
+    def can_anticipate(self, plan: Plan) -> bool:
+        """Return whether a plan is a write that can share round trips to the store with its neighbours."""
+        translated, transaction = plan.translated, self.transaction
+        if self._is_embedded or translated.kind not in _WRITES or plan.command is not None:
+            return False
+        if transaction.is_read_only or transaction.reads_snapshot or plan.zone != self.settings.clock.zone:
+            return False
+        return not (translated.needs_refresh or translated.reads_session or translated.derived)
+
+    def anticipate(self, statements: Sequence[tuple[Plan, tuple[Any, ...]]]) -> int:
+        """Announce the next statements to the store; return how many of them it has accepted."""
+        if statements and not self.transaction.is_open:
+            self.transaction.open()
+        if statements and not self.settings.clock.start_s:
+            self.settings.fix_time(time())
+        clock, announced = self.settings.clock, []
+        with suppress(CrescandoError, PgError):  # The statement reports it in its turn.
+            for plan, parameters in statements:
+                _, source, values, used = self._for_store(plan, parameters, None, clock)
+                announced.append((source, values, used))
+        return clock.run(self._runner.anticipate, announced)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction

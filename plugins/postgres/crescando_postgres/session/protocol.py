@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
-from operator import call
 from time import perf_counter, time
 from types import NoneType
 from typing import Any
@@ -40,12 +39,13 @@ from crescando_postgres.keepalives import TCP_SETTINGS, enable_keepalives
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.commands import Fetch
 from crescando_postgres.session.executor import Executor
-from crescando_postgres.session.planner import SHORT_LENGTH, Shared, diagnosis
+from crescando_postgres.session.parameters import parameters_of
+from crescando_postgres.session.pipelines import Message, Pipeline
+from crescando_postgres.session.planner import SHORT_LENGTH, Shared
 from crescando_postgres.session.settings import REPORTED, Settings, State
 from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows, cannot_run, complete
 from crescando_postgres.session.timeouts import SessionTimeouts
 from crescando_postgres.types import data_rows, data_rows_of
-from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.rows import row_bytes
 from crescando_postgres.types.styles import Styles, styled, styles_of
 
@@ -62,16 +62,11 @@ def _row_description(fields: Fields, formats: tuple[int, ...]) -> bytes:
     return messages.row_description(fields, messages.expand_formats(formats, len(fields)))
 
 
-def _new_decoders(oids: tuple[int, ...], formats: tuple[int, ...]) -> list[Callable[[bytes], Any]]:
-    return list(map(decoder, oids, map(bool, formats)))
-
-
-_cached_decoders = lru_cache(maxsize=1024)(_new_decoders)
 _cached_parse = lru_cache(maxsize=1024)(messages.parse_parse)
 
 
 class Session:
-    """Serves the messages of one authenticated client, one at a time."""
+    """Serves the messages of one authenticated client, one at a time. `received` yields the later ones."""
 
     def __init__(
         self,
@@ -81,6 +76,7 @@ class Session:
         login: int,
         is_read_only: bool,
         shared: Shared,
+        received: Callable[[], Iterator[Message]] = lambda: iter(()),
     ) -> None:
         self._store, self._output, self._parameters = store, output, parameters
         self._executor = executor = Executor(store, output, parameters["user"], login, is_read_only, shared)
@@ -89,6 +85,7 @@ class Session:
         self._statistics, self._login = shared.backends.statements, Login(0, "", -1)
         self._settings.is_superuser = self._is_superuser
         self._timeouts = SessionTimeouts(self._settings, self._transaction)
+        self._pipeline = Pipeline(executor, received)
         self._tcp_values: list[str] = []
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
@@ -188,6 +185,7 @@ class Session:
                 return
             if self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
+                self._pipeline.before(deferred[0], [(kind, body)])
                 await self._run_portal(*deferred, kind == messages.SYNC)
             if self._activity.step and kind != messages.SYNC and self._copy is None:
                 self._activity.end(self._settings.slow_s)
@@ -219,6 +217,7 @@ class Session:
                 portal = self._executor.portals.get(name)
                 self._activity.begin(portal.plan.text)
                 if self._can_run_now(name, portal, n_rows):
+                    self._pipeline.before(portal)
                     await self._run_portal(portal, n_rows, True)
             elif kind == messages.DESCRIBE:
                 self._is_extended = True
@@ -351,6 +350,7 @@ class Session:
         self._executor.guard.redact(report)
         schema = localize(report, self._settings.path, self._store.schemas())
         self._script.clear()
+        self._pipeline.end()
         with suppress(PgError):
             self._answer_describe()
         self._interrupts.end_statement()
@@ -385,6 +385,7 @@ class Session:
 
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
+        self._pipeline.end()
         self._interrupts.clear()
         self._activity.end(self._settings.slow_s)
         if self._executor.is_in_script:
@@ -570,7 +571,7 @@ class Session:
     def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> Portal:
         name, statement, _, _, result_formats = bind
         parameters = (
-            self._settings.clock.run(_parameters, bind, plan)
+            self._settings.clock.run(parameters_of, bind, plan)
             if bind.parameters or plan.parameter_oids
             else ()
         )
@@ -602,7 +603,7 @@ class Session:
         plan = await self._executor.planner.prepare(portal.plan.text, declared)
         if statements.get("") is portal.plan:
             statements[""] = plan
-        portal.plan, portal.parameters = plan, self._settings.clock.run(_parameters, bind, plan)
+        portal.plan, portal.parameters = plan, self._settings.clock.run(parameters_of, bind, plan)
         return plan, portal.parameters
 
     async def _describe(self, target: int, name: str) -> None:
@@ -795,25 +796,6 @@ async def _pages_of(result: Result) -> AsyncIterator[Rows]:
         return
     async for page, _ in result.pages.parts(result.indexes):
         yield page
-
-
-def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
-    _, statement, formats, values, _ = bind
-    if (count := len(values)) != len(plan.parameter_oids):
-        raise PgError(
-            "08P01",
-            f"bind message supplies {len(values)} parameters, "
-            f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
-        )
-    decoders = (_cached_decoders if count <= 100 else _new_decoders)(plan.parameter_oids, formats)
-    unread = iter(values)
-    try:
-        if None not in values:
-            return tuple(map(call, decoders, unread))  # type: ignore[arg-type]
-        return tuple([None if x is None else decode(x) for decode, x in zip(decoders, unread, strict=True)])
-    except PgError as error:
-        diagnosis(plan).explain_parameter(error, count - len(list(unread)) - 1)
-        raise
 
 
 def _first_slice_rows(result: Result) -> int:

@@ -1,0 +1,369 @@
+"""Ask in one batch for what some writes will need: identity values, locks, and the rows under those locks.
+
+The statements then run in turn, as they would otherwise, but find their locks held and their lookups
+answered. For example, twenty inserts with an identity key, a unique code and a parent:
+
+1. The counter is asked for twenty values. Those that it is expected to return stand in for them meanwhile.
+2. The twenty keys, the twenty codes and the parent are locked, without waiting for any holder.
+3. Three reads, sent together, look up all of them.
+
+Invariants:
+
+- A statement receives all its locks in advance or none, and then neither do the later ones.
+- Before a statement waits for a lock, those of the later ones are released. So no new deadlock can occur.
+- A lock that no statement has used is released when its statement ends, and so is an identity value.
+- A row is looked up after its lock is held, and forgotten with that lock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import product
+from typing import NamedTuple, Protocol
+
+from crescando.catalog.constraints import ForeignKey, Key, Unique
+from crescando.client.execution.backend import Backend, Claim
+from crescando.client.execution.batches import combine_writes, rows_of, writes_of
+from crescando.client.execution.claims import furthest_of, identities_of
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generated import with_generated
+from crescando.client.execution.generation import with_value
+from crescando.client.execution.local_rows import hashable
+from crescando.client.futures.waiting import Steps, together
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.requester import ATTEMPT_MAX
+from crescando.engine.statement.shape import Kind, Row
+from crescando.errors import ReadFailedError, RefusedError, StatementError
+from crescando.locking.modes import LockMode, LockStrength
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.schema import ColumnDef, TableSchema
+from crescando.transactions.buffer.enforcement import Tables
+from crescando.transactions.buffer.layout import Name, Values, projector
+from crescando.transactions.buffer.locking_overlay import LockingOverlay, TentativeLock
+from crescando.transactions.buffer.lookups import Lookup
+from crescando.transactions.buffer.overlay import Overlay, has_update
+from crescando.transactions.commit.rounds import Rounds
+
+
+class Announced(NamedTuple):
+    """A statement's request, with the plan and the parameters from which it was bound, if they are known."""
+
+    request: Request
+    source: object = None
+    inputs: object = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Counter:
+    ids: tuple[int, int]
+    schema: TableSchema = field(compare=False)
+    column: ColumnDef = field(compare=False)
+    step: int = field(compare=False)
+
+
+class Work(Tables, Protocol):
+    """A part of `workspace.Workspace`, which describes the members."""
+
+    home: Dispatcher
+    backend: Backend
+    rounds: Rounds
+
+
+class _Need(NamedTuple):
+    """A lock, and the lookup that follows it."""
+
+    overlay: LockingOverlay
+    lookup: Lookup
+    lock: TentativeLock
+    strength: LockStrength
+    """`LockStrength.KEY_SHARE` for a referenced key."""
+    finds_rows: bool = False
+    """Whether the statement also locks the rows that the lookup finds."""
+
+
+@dataclass(slots=True)
+class _Statement:
+    announced: Announced
+    counters: list[_Counter]
+    """Those from which it takes one value each."""
+    needs: list[_Need] = field(default_factory=list)
+
+
+class Anticipation:
+    """The locks and identity values that a READ COMMITTED transaction holds for its next statements."""
+
+    def __init__(self, locker: Locker) -> None:
+        self._locker = locker
+        self._upcoming = deque[_Statement]()
+        self._current: list[_Need] = []
+        self._claims: dict[_Counter, Claim] = {}
+        self._n_taken = Counter[_Counter]()
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has prepared the next statement."""
+        return bool(self._upcoming)
+
+    def prepare(self, work: Work, statements: Sequence[Announced]) -> Steps[None]:
+        """Prepare as many of the next statements as possible. They report any error themselves."""
+        self.abandon()
+        try:
+            yield from self._choose(work, statements)
+            self._claim_values(work)
+            if any(each.expected is None for each in self._claims.values()):
+                yield from (each.values for each in self._claims.values())
+            starts = self._starts()
+            yield from self._fetch(work, starts)
+            yield from (each.values for each in self._claims.values())
+            if self._starts() != starts:  # Another client has advanced a counter.
+                self._release_upcoming(0)
+                yield from self._fetch(work, self._starts())
+        except (StatementError, ReadFailedError, RefusedError, SchemaChanged):
+            self.abandon()
+        except BaseException:
+            self.abandon()
+            raise
+        if self._upcoming:
+            self._locker.before_waiting = partial(self._release_upcoming, 0)
+            self._locker.requested = set()
+
+    def begin_statement(self, work: Work, actual: Announced) -> tuple[Request, bool]:
+        """Pass the next statement its locks. Return its request, and whether that has new identity values."""
+        statement, request = self._upcoming.popleft(), actual.request
+        if (
+            actual.source is statement.announced.source is not None
+            and actual.inputs == statement.announced.inputs
+        ):
+            request = statement.announced.request  # A volatile default, such as a random key, is bound once.
+        self._current = self._take_needs(statement)
+        for each in self._current:
+            if each.strength is not LockStrength.KEY_SHARE:
+                each.overlay.hold_tentatively(each.lock)
+        if not statement.counters or _counters_of(request) != statement.counters:
+            return request, False
+        values = {}
+        for counter in statement.counters:
+            values[counter] = self._claims[counter].values.result()[self._n_taken[counter]]
+            self._n_taken[counter] += 1
+            work.home.current_values.record(counter.schema, counter.column, values[counter])
+        if not self._upcoming:
+            self.settle_claims()
+        return _with_values(request, values), True
+
+    def end_statement(self, *, has_failed: bool) -> None:
+        """Release what the statement has not used and, after an error, what the later ones would have."""
+        needs, self._current = self._current, []
+        for overlay in {each.overlay for each in needs}:
+            overlay.end_statement(has_failed=has_failed)
+        self._release(needs, are_judged=not has_failed)
+        if has_failed or not self._upcoming:
+            self.abandon()
+
+    def abandon(self) -> None:
+        """Release all that the statements which have not begun would have used."""
+        self._release_upcoming(0)
+        self._upcoming.clear()
+        self.settle_claims()
+        self._locker.before_waiting = self._locker.requested = None
+
+    def _choose(self, work: Work, statements: Sequence[Announced]) -> Steps[None]:
+        """Accept the statements up to the first that may have to wait for its table."""
+        suppliers = set[int]()
+        for each in statements:
+            schema, counters = each.request.schema, _counters_of(each.request)
+            assert schema is not None
+            if (
+                work.forks is not None
+                or schema.blocks_writes
+                or schema.fence
+                or schema.followed
+                or schema.view
+            ):
+                return
+            if counters is None or (counters and schema.id in suppliers):
+                return  # Its identity values may depend on earlier rows.
+            if not (yield from self._locker.attempt_table(schema.id, LockMode.ROW_EXCLUSIVE)):
+                return
+            if not counters and any(map(identities_of, writes_of(each.request))):
+                suppliers.add(schema.id)
+            self._upcoming.append(_Statement(each, counters))
+
+    # Identity values.
+
+    def _claim_values(self, work: Work) -> None:
+        for counter, n in Counter(x for each in self._upcoming for x in each.counters).items():
+            schema, column = counter.schema, counter.column
+            work.home.current_values.check_generation(schema, column)
+            beyond = work.overlay_of(schema).supplied_keys.get(column.id)
+            if not work.home.current_values.may_advance(schema, column):
+                beyond = None
+            self._claims[counter] = work.backend.claim_values(schema, column, n, beyond, is_tentative=True)
+
+    def _starts(self) -> dict[_Counter, int]:
+        """Return the first value of each claim, or the expected one."""
+        starts = {}
+        for counter, claim in self._claims.items():
+            first = claim.values.result().start if claim.values.done() else claim.expected
+            assert first is not None
+            starts[counter] = first
+        return starts
+
+    def settle_claims(self) -> None:
+        """Return the identity values that no statement has taken."""
+        claims, self._claims = self._claims, {}
+        for counter, claim in claims.items():
+            n_taken = self._n_taken.pop(counter, 0)
+            claim.settle(claim.values.result()[n_taken - 1] if n_taken else None)
+
+    # Locks and lookups.
+
+    def _fetch(self, work: Work, starts: dict[_Counter, int]) -> Steps[None]:
+        following, wanted = dict(starts), []
+        for statement in self._upcoming:
+            values = {counter: following[counter] for counter in statement.counters}
+            for counter in values:
+                following[counter] += counter.step
+            wanted.append(self._needs_of(work, _with_values(statement.announced.request, values)))
+        yield from self._lock_and_look_up(work, wanted)
+        yield from self._lock_and_look_up(work, [self._found_rows(x.needs) for x in self._upcoming])
+
+    def _lock_and_look_up(self, work: Work, wanted: Sequence[Iterable[_Need]]) -> Steps[None]:
+        """Add further needs to each upcoming statement."""
+        locker, added = self._locker, dict[Name, tuple[int, _Need]]()
+        for at, needs in enumerate(wanted):
+            for each in needs:
+                added.setdefault(each.lock.name, (at, each))
+        groups: dict[tuple[int, LockStrength], list[Name]] = {}
+        for name, (at, each) in added.items():
+            self._upcoming[at].needs.append(each)
+            groups.setdefault((name[0], each.strength), []).append(name)
+        yield from together([locker.attempt(names, strength) for (_, strength), names in groups.items()])
+        refused = [at for name, (at, each) in added.items() if locker.held.get(name, -1) < each.strength]
+        self._release_upcoming(n_kept := min(refused, default=len(wanted)))
+        needs, values = [each for at, each in added.values() if at < n_kept], dict[Lookup, list[Values]]()
+        for each in needs:
+            values.setdefault(each.lookup, []).append(each.lock.values)
+        results = yield from work.rounds.look_up_all(values)
+        for each in needs:
+            found, position = results[each.lookup]
+            key, rows = (each.lookup, each.lock.values), found.get(each.lock.values, [])
+            locker.remember(each.overlay.prefetched, key, (rows, position))
+
+    def _release_upcoming(self, n_kept: int) -> None:
+        """Release the locks of the upcoming statements, apart from those of the first."""
+        for statement in list(self._upcoming)[n_kept:]:
+            self._release(self._take_needs(statement), are_judged=False)
+
+    def _take_needs(self, statement: _Statement) -> list[_Need]:
+        """Remove a statement's needs, and return those on whose locks no earlier statement has relied."""
+        needs, statement.needs, requested = statement.needs, [], self._locker.requested or ()
+        for each in needs:
+            if each.lock.name in requested:
+                each.overlay.prefetched.pop((each.lookup, each.lock.values), None)
+        return [each for each in needs if each.lock.name not in requested]
+
+    def _release(self, needs: Sequence[_Need], *, are_judged: bool) -> None:
+        """Release the unused ones among some locks. If they `are_judged`, only referenced keys remain."""
+        for overlay, lookup, lock, strength, _ in needs:
+            overlay.prefetched.pop((lookup, lock.values), None)
+            if strength is LockStrength.KEY_SHARE:
+                is_used = lock.values in overlay.found.get(lookup, ())
+                if not is_used and self._locker.held.get(lock.name) is LockStrength.KEY_SHARE:
+                    self._locker.weaken({lock.name: None})
+            elif not are_judged:
+                overlay.release_unused([lock])
+
+    # What a statement needs.
+
+    def _needs_of(self, work: Work, request: Request) -> Iterator[_Need]:
+        assert request.schema is not None
+        overlay, writes = work.overlay_of(request.schema), writes_of(request)
+        for write in writes:
+            if write.shape.columns:
+                for row in overlay.layout.inserted_rows(write) if rows_of(write) <= ATTEMPT_MAX else ():
+                    yield from self._needs_of_row(work, overlay, row, updates=has_update(writes))
+            elif len(writes) == 1 and isinstance(overlay, LockingOverlay):
+                is_delete = write.shape.kind is Kind.DELETE
+                for key in overlay.layout.named_keys(write)[0] or ():
+                    strength = LockStrength.UPDATE if is_delete else LockStrength.NO_KEY_UPDATE
+                    yield from self._need(overlay, (), key, strength)
+
+    def _needs_of_row(self, work: Work, overlay: Overlay, row: Values, *, updates: bool) -> Iterator[_Need]:
+        layout = overlay.layout
+        yield from self._need(overlay, (), layout.key_of(row), LockStrength.NO_KEY_UPDATE)
+        for key in layout.schema.enforced_beyond_key:
+            if isinstance(key, Unique) and key.is_on_columns and not key.is_deferrable:
+                values = projector(layout, layout.parts_of(key.key))(row)
+                for each in self._need(overlay, key.key, values, LockStrength.NO_KEY_UPDATE):
+                    yield each._replace(finds_rows=updates)
+            elif isinstance(key, ForeignKey) and (parent := self._parent(work, layout.schema, key)):
+                values = projector(layout, layout.indices_of(key.columns))(row)
+                yield from self._need(parent, key.references, values, LockStrength.KEY_SHARE)
+
+    def _parent(self, work: Work, child: TableSchema, key: ForeignKey) -> Overlay | None:
+        """Return the table whose primary key a statement will look up for a foreign key, if any."""
+        parent = work.catalog().get(key.table)
+        if parent is None or parent.declared_key != key.references or parent.locked_by:
+            return None
+        if key.is_deferrable and work.enforcement.deferred.applies_to(child.name, key):
+            return None
+        return (
+            work.overlay_of(parent) if self._locker.try_lock_table(parent.id, LockMode.LOCKED_ROWS) else None
+        )
+
+    def _found_rows(self, needs: Sequence[_Need]) -> Iterator[_Need]:
+        for each in [each for each in needs if each.finds_rows]:
+            rows, _ = each.overlay.prefetched[each.lookup, each.lock.values]
+            for key in (hashable(row[len(each.lock.values) :]) for row in rows):
+                yield from self._need(each.overlay, (), key, LockStrength.NO_KEY_UPDATE)
+
+    def _need(
+        self, overlay: Overlay, columns: Key, values: Values, strength: LockStrength
+    ) -> Iterator[_Need]:
+        """Yield the need for some values, or without `columns` for a row, unless it is met."""
+        if not (isinstance(overlay, LockingOverlay) and overlay.has_stored_rows) or None in values:
+            return
+        layout = overlay.layout
+        name = layout.lock_namer(columns or layout.identity)(values)
+        if (before := self._locker.held.get(name)) is None or before < strength:
+            lookup = Lookup.probing(layout, layout.parts_of(columns)) if columns else Lookup.by_key(layout)
+            yield _Need(overlay, lookup, TentativeLock(columns, values, name, before), strength)
+
+
+def may_ask_repeatedly(request: Request) -> bool:
+    """Return whether a single statement may need more than one lookup."""
+    assert request.schema is not None
+    inserts = bool(request.shape.columns) or any(each.shape.columns for each in request.steps)
+    return inserts and request.schema.has_rules
+
+
+def _counters_of(request: Request) -> list[_Counter] | None:
+    """Return the counters from which a write takes one value each, or None if it uses one in another way."""
+    counters, has_keys = list[_Counter](), False
+    for write in writes_of(request):
+        assert write.schema is not None
+        for column in identities_of(write):
+            assert column.identity is not None
+            if type(write.parameters) is not Row or column.identity.cycles:
+                return None
+            if furthest_of(write, column) is None:
+                ids = write.schema.id, column.id
+                counters.append(_Counter(ids, write.schema, column, column.identity.step))
+            else:
+                has_keys = True
+    is_mixed = (counters and has_keys) or len(set(counters)) < len(counters)
+    return None if is_mixed else counters
+
+
+def _with_values(request: Request, values: dict[_Counter, int]) -> Request:
+    if not values:
+        return request
+    writes = writes_of(request)
+    for (counter, value), at in product(values.items(), range(len(writes))):
+        if isinstance(row := writes[at].parameters, Row) and writes[at].shape.columns:
+            filled = with_value(writes[at], row, counter.schema, counter.column, value)
+            writes[at] = with_generated(filled) if counter.schema.has_generated else filled
+    return writes[0] if len(writes) == 1 else combine_writes(writes)

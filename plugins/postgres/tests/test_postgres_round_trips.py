@@ -1,0 +1,125 @@
+"""The number of times that an operation waits for the cluster, so that none grows unnoticed.
+
+The client's messages are held until it has been quiet for a moment, and each such release is one round trip.
+"""
+
+import asyncio
+from contextlib import ExitStack
+from itertools import count
+
+import psycopg
+import pytest
+from crescando_postgres import ServerThread
+
+import crescando
+from crescando.certificates import Authority
+from crescando.protocol.messages import OutcomesAck, Ping
+from crescando.transport.link import SocketChannel
+
+QUIET_S = 0.03
+SCHEMA = """
+    CREATE TABLE accounts (id int PRIMARY KEY, balance int);
+    CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, visits int);
+    CREATE TABLE orders (id serial PRIMARY KEY, code int UNIQUE, buyer int REFERENCES users);
+    CREATE TABLE tokens (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), n int);
+    INSERT INTO accounts SELECT n, 0 FROM generate_series(1, 2000) AS s (n);
+    INSERT INTO users SELECT n, 'user' || n, 0 FROM generate_series(1, 100) AS s (n)
+"""
+NUMBERS = count(10_000, 2000)
+ORDER = "INSERT INTO orders (code, buyer) VALUES"
+UPSERT = "INSERT INTO users VALUES ({n}, 'user7', 1) ON CONFLICT (email) DO UPDATE SET visits = 2"
+
+
+class Gate:
+    """Holds and counts the messages of clients."""
+
+    def __init__(self):
+        self.n_releases, self._held, self._timer, self._send = 0, [], None, SocketChannel.send
+
+    def send(self, channel, message):
+        if channel.owner.role != "client" or isinstance(message, OutcomesAck | Ping):
+            self._send(channel, message)
+            return
+        self._held.append((channel, message))
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(QUIET_S, self._release)
+
+    def _release(self):
+        held, self._held = self._held, []
+        self.n_releases += 1
+        for channel, message in held:
+            self._send(channel, message)
+            channel.connection.write()
+
+
+@pytest.fixture(scope="module")
+def conninfo(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("certs")
+    Authority.create(folder).issue("client/app")
+    with ExitStack() as stack:
+        url = stack.enter_context(crescando.open()).serve(tls=folder)
+        server = stack.enter_context(ServerThread(stack.enter_context(crescando.connect(url, tls=folder))))
+        with psycopg.connect(server.conninfo, autocommit=True) as connection:
+            connection.execute(SCHEMA)
+        yield server.conninfo
+
+
+def fewest_round_trips(monkeypatch, act, limit):
+    """Repeat an operation until it meets a limit. A slow machine can divide a batch, but cannot join two."""
+    gate, counts = Gate(), []
+    act(next(NUMBERS))
+    with monkeypatch.context() as patch:
+        patch.setattr(SocketChannel, "send", lambda channel, message: gate.send(channel, message))
+        while len(counts) < 8 and min(counts, default=limit + 1) > limit:
+            before = gate.n_releases
+            act(next(NUMBERS))
+            counts.append(gate.n_releases - before)
+    return min(counts)
+
+
+@pytest.mark.parametrize(
+    ("script", "limit"),
+    [
+        ("SELECT balance FROM accounts WHERE id = 7", 1),
+        ("INSERT INTO accounts VALUES ({n}, 0)", 1),
+        ("UPDATE accounts SET balance = {n} WHERE id = 7", 1),
+        (ORDER + " ({n}, 7)", 2),
+        ("BEGIN; " + ORDER + " ({n}, 7) RETURNING id; COMMIT", 2),
+        (
+            "BEGIN; SELECT 1 FROM accounts WHERE id = 7 FOR UPDATE; "
+            "UPDATE accounts SET balance = 1 WHERE id = 7; COMMIT",
+            2,
+        ),
+        (UPSERT, 4),
+        ("CREATE TABLE t{n} (id int PRIMARY KEY)", 3),
+        ("ALTER TABLE tokens ADD COLUMN c{n} int", 3),
+    ],
+)
+def test_statements(conninfo, monkeypatch, script, limit):
+    with psycopg.connect(conninfo, autocommit=True) as connection:
+        assert (
+            0
+            < fewest_round_trips(monkeypatch, lambda n: connection.execute(script.format(n=n)), limit)
+            <= limit
+        )
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO accounts VALUES (%s, 0)",
+        "INSERT INTO accounts VALUES (%s, 0) ON CONFLICT (id) DO UPDATE SET balance = 1",
+        "INSERT INTO tokens (n) VALUES (%s)",
+        "UPDATE accounts SET balance = balance + 1 WHERE id = %s",
+        ORDER + " (%s, 7) RETURNING id",
+    ],
+)
+@pytest.mark.parametrize(("n_rows", "limit"), [(20, 3), (1000, 6)])
+def test_executemany(conninfo, monkeypatch, statement, n_rows, limit):
+    with psycopg.connect(conninfo, autocommit=True) as connection:
+
+        def act(n):
+            connection.cursor().executemany(statement, [(each,) for each in range(n, n + n_rows)])
+
+        assert 0 < fewest_round_trips(monkeypatch, act, limit) <= limit
