@@ -494,6 +494,7 @@ class LockingOverlay(KeyedOverlay):
 
     def validate_probes(self) -> Steps[None]:
         """Raise `ConflictError` if another client has changed what the probes have found."""
+        self.prefetched.clear()
         for lookup, expected in list(self.found.items())[1:]:
             found = yield from self.look_up(lookup, list(expected))
             if any(len(found.get(values, ())) != len(rows) for values, rows in expected.items()):
@@ -501,6 +502,7 @@ class LockingOverlay(KeyedOverlay):
 
     def validate_rows(self) -> Steps[None]:
         """Raise `ConflictError` unless the locked rows are stored as the transaction has found them."""
+        self.prefetched.clear()
         found = (yield from self.look_up(self._by_key, list(self._locked))) if self._locked else {}
         if not are_same([found.get(key, []) for key in self._locked], list(self._locked.values())):
             raise ConflictError(CONFLICT_MESSAGE)
