@@ -157,7 +157,7 @@ class Detours:
 
 
 def _nearest(config: Config, sent: Submission, near: frozenset[ProcessId]) -> Submission:
-    """Give each read of a submission the first offset that selects only near processes, if any does."""
+    """Return a submission whose reads have offsets that select only near processes, where possible."""
     offsets, is_far = sent.replica_offset.copy(), sent.kind == MessageKind.READ
     for shift in range(NEAR_OFFSETS_MAX):
         tried = sent.replica_offset + np.uint32(shift)
