@@ -166,8 +166,9 @@ torture-processes: $(READY) ## Kill, pause and partition real processes during r
 	$(BIN)/python -m tests.nodes.torture --loops $(LOOPS)
 
 MINUTES ?= 30
+NETWORK ?= --delay-ms 2 --jitter-ms 2 --loss 0.01
 torture-hosts: $(READY) ## Cut, throttle, kill and replace hosts in network namespaces; needs root (MINUTES=30)
-	$(BIN)/python -m tests.nodes.torture.hosts --minutes $(MINUTES)
+	$(BIN)/python -m tests.nodes.torture.hosts --minutes $(MINUTES) $(NETWORK)
 
 torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
 	$(BIN)/python -m tests.durability.torture

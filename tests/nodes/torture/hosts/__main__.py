@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.nodes.hosts import why_not
 from tests.nodes.torture.hosts.bad_hosts import BAD_HOSTS
+from tests.nodes.torture.hosts.distance import Cable
 from tests.nodes.torture.hosts.faults import FAULTS
 from tests.nodes.torture.hosts.run import run, shuffled
 
@@ -26,7 +27,12 @@ def main():
         help="inject only these faults",
     )
     parser.add_argument("--keep", type=Path, help="a new folder in which logs, histories and data remain")
+    parser.add_argument("--delay-ms", type=float, default=0, help="the round trip between two machines")
+    parser.add_argument("--jitter-ms", type=float, default=0, help="the most that is added to it at random")
+    parser.add_argument("--loss", type=float, default=0, help="the share of packets that two machines lose")
     args = parser.parse_args()
+    # A packet crosses two cables, and a round trip four.
+    cable = Cable(args.delay_ms / 4000, args.jitter_ms / 4000, args.loss / 2)
     if reason := why_not():
         parser.error(reason)
     if args.keep is not None:
@@ -36,7 +42,8 @@ def main():
     signal.signal(signal.SIGTERM, _exit_once)
     signal.signal(signal.SIGINT, _exit_once)
     with nullcontext(args.keep) if args.keep else tempfile.TemporaryDirectory(prefix="torture-") as folder:
-        summary = run(Path(folder).resolve(), args.seed, shuffled(args.only, args.seed, args.minutes))
+        kinds = shuffled(args.only, args.seed, args.minutes)
+        summary = run(Path(folder).resolve(), args.seed, kinds, cable if any(cable) else None)
     found = summary["violations"]
     for violation in found[:20]:
         print(f"VIOLATION {violation[:6000]}")

@@ -25,6 +25,7 @@ BAD_HOSTS = (
     "power_failure_during_move",
     "power_failure_without_host",
     "careless_operator",
+    "calm",
     "distant_host",
     "saturation",
 )
@@ -118,6 +119,11 @@ class BadHost(Fault):
         yield
         if (after := [each["process"] for each in self._status()["nodes"]]) != before:
             raise TortureError(f"a node was evicted: {before} became {after}")
+
+    def calm(self):
+        with self._evicting_no_one():
+            time.sleep(CALM_S)
+            self._fleet.await_service()
 
     def distant_host(self):
         self._log(f"{self._host} is 20 ms away in each direction")

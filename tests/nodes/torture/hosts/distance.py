@@ -1,5 +1,6 @@
-"""Delay a host's packets without netem: a process carries the frames between its cable and the bridge."""
+"""Delay and drop a host's packets without netem: a process carries the frames to and from the bridge."""
 
+import random
 import select
 import socket
 import subprocess
@@ -7,42 +8,65 @@ import sys
 import time
 from collections import deque
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 ALL_PROTOCOLS = 3
 SOL_PACKET, PACKET_VNET_HDR = 263, 15
 """With this option, a frame keeps the checksums and the segmentation that the kernel has deferred."""
 
 
-@contextmanager
-def delayed(host, delay_s):
-    def ip(commands):
-        subprocess.run(["ip", "-n", host.hub, "-b", "-"], input=commands, text=True, check=True)
+class Cable(NamedTuple):
+    """What happens to the frames in each direction. The jitter adds to the delay, and keeps their order."""
 
-    ip("link add far0 type veth peer name far1\nlink set far0 up\nlink set far1 up\n")
-    command = [
-        "ip",
-        "netns",
-        "exec",
-        host.hub,
-        sys.executable,
-        "-P",
-        __file__,
-        host.port,
-        "far0",
-        str(delay_s),
-    ]
+    delay_s: float = 0.0
+    jitter_s: float = 0.0
+    loss: float = 0.0
+
+
+def _ip(host, *commands):
+    subprocess.run(["ip", "-n", host.hub, "-b", "-"], input="\n".join(commands) + "\n", text=True, check=True)
+
+
+@contextmanager
+def _carrying(host, devices, cable):
+    command = ["ip", "netns", "exec", host.hub, sys.executable, "-P", __file__, *devices, *map(str, cable)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as relay:
         try:
             relay.stdout.readline()
-            ip(f"link set {host.port} nomaster\nlink set far1 master b0\n")
             yield
         finally:
             relay.kill()
-            ip(f"link del far0\nlink set {host.port} master b0\n")
 
 
-def carry(devices, delay_s):
+@contextmanager
+def delayed(host, delay_s):
+    """Move a host further away for a while."""
+    _ip(host, "link add far0 type veth peer name far1", "link set far0 up", "link set far1 up")
+    try:
+        with _carrying(host, (host.port, "far0"), Cable(delay_s)):
+            _ip(host, f"link set {host.port} nomaster", "link set far1 master b0")
+            yield
+    finally:
+        _ip(host, "link del far0", f"link set {host.port} master b0")
+
+
+def with_cable(host, cable):
+    """Put a cable between a new host and its port, to which the faults still apply, for a ``with`` block."""
+    near, far = f"{host.port}near", f"{host.port}far"
+    _ip(
+        host,
+        f"link set {host.port} down nomaster",
+        f"link set {host.port} name {near} up",
+        f"link add {host.port} type veth peer name {far}",
+        f"link set {far} up",
+        f"link set {host.port} master b0 up",
+    )
+    return _carrying(host, (near, far), cable)
+
+
+def carry(devices, cable):
     ends, frames = [socket.socket(socket.AF_PACKET, socket.SOCK_RAW) for _ in devices], deque()
+    rng = random.Random(devices[0])
     for end, device in zip(ends, devices, strict=True):
         end.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
         end.bind((device, ALL_PROTOCOLS))
@@ -50,9 +74,11 @@ def carry(devices, delay_s):
     while True:
         wait_s = max(frames[0][0] - time.monotonic(), 0) if frames else None
         for end in select.select(ends, [], [], wait_s)[0]:
-            frame, (_, _, kind, *_) = end.recvfrom(1 << 17)
-            if kind != socket.PACKET_OUTGOING:
-                frames.append((time.monotonic() + delay_s, ends[end is ends[0]], frame))
+            with suppress(OSError):  # The host has been unplugged.
+                frame, (_, _, kind, *_) = end.recvfrom(1 << 17)
+                if kind != socket.PACKET_OUTGOING and rng.random() >= cable.loss:
+                    due_s = time.monotonic() + cable.delay_s + rng.uniform(0, cable.jitter_s)
+                    frames.append((due_s, ends[end is ends[0]], frame))
         while frames and frames[0][0] <= time.monotonic():
             _, end, frame = frames.popleft()
             with suppress(OSError):
@@ -60,4 +86,4 @@ def carry(devices, delay_s):
 
 
 if __name__ == "__main__":
-    carry(sys.argv[1:3], float(sys.argv[3]))
+    carry(sys.argv[1:3], Cable(*map(float, sys.argv[3:])))

@@ -26,6 +26,11 @@ FAULTS = (
     "replace_host",
 )
 
+ON_ONE_HOST = frozenset(
+    {"cut_host", "kill_node", "pause_node", "stop_node", "kill_host", "pause_host", "stop_host", "flap"}
+)
+"""The faults after which the other hosts must still run the same processes."""
+
 SHORT_S, LONG_S = (0.5, 4.0), (5.0, 15.0)
 """A short fault ends before or around its detection."""
 
@@ -46,6 +51,10 @@ class Fault:
     def __init__(self, fleet, rng, log):
         self._fleet, self._rng, self._log = fleet, rng, log
         self._host = rng.choice([*fleet.hosts, fleet.leader])
+
+    def spared(self):
+        """Return the processes of the hosts that the fault leaves alone."""
+        return {process for process, host in self._fleet.processes.items() if host != self._host.name}
 
     def _hold(self, what, lengths=(SHORT_S, LONG_S), *, serves=True):
         """Let the fault last. If the cluster `serves`, a long one lasts until every session has written."""

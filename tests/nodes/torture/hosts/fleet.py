@@ -17,7 +17,7 @@ from pathlib import Path
 
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from tests.nodes.hosts import SUBNET, Network
-from tests.nodes.torture.hosts import client
+from tests.nodes.torture.hosts import client, distance
 
 ROOT = Path(__file__).parents[4]
 STARTUP = Path(__file__).with_name("startup")
@@ -106,17 +106,22 @@ class Machine:
 class Fleet:
     """Closing `stack` kills every process, and removes the namespaces."""
 
-    def __init__(self, root, stack):
+    def __init__(self, root, stack, cable=None):
+        self._cable = cable
         self._root, self._stack, self._network = root, stack, Network(stack)
         self._names = (name for name in NUMBERS if name.startswith("db"))
         self.desk, *self.apps = map(self._machine, ("desk", "app1", "app2"))
         self.hosts = []
         self.leader = None
+        self.processes = {}
+        """The host of each process when the cluster was last healthy."""
         self.events = []
         self._histories = [stack.enter_context((x.folder / client.HISTORY).open("w+b")) for x in self.apps]
 
     def _machine(self, name):
         machine = Machine(name, self._network, self._root)
+        if self._cable is not None:
+            self._stack.enter_context(distance.with_cable(machine.link, self._cable))
         self._stack.callback(machine.kill)
         return machine
 
@@ -162,6 +167,7 @@ class Fleet:
         hosts = {each["process"]: each["address"].partition(":")[0] for each in health["nodes"]}
         if None in hosts or set(hosts.values()) != {host.name for host in self.hosts}:
             raise TortureError(f"the healthy cluster consists of {hosts}")
+        self.processes = hosts
         self.leader = next(host for host in self.hosts if host.name == hosts[health["lead_router"]])
 
     def await_service(self):

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from subprocess import TimeoutExpired
 
 from tests.nodes.torture.hosts.bad_hosts import BadHost
+from tests.nodes.torture.hosts.faults import ON_ONE_HOST
 from tests.nodes.torture.hosts.fleet import Fleet, TortureError
 from tests.nodes.torture.hosts.verdict import violations
 
@@ -21,7 +22,7 @@ def shuffled(kinds, seed, minutes):
                 return
 
 
-def run(folder, seed, kinds):
+def run(folder, seed, kinds, cable=None):
     """Inject the faults in an empty folder, and return a summary with the violations."""
     began_s, recoveries, found, final = time.monotonic(), {}, [], None
 
@@ -34,7 +35,7 @@ def run(folder, seed, kinds):
                 print(line, file=output)
 
     with ExitStack() as stack:
-        fleet = Fleet(folder, stack)
+        fleet = Fleet(folder, stack, cable)
         try:
             fleet.found(seed)
             for number, kind in enumerate(kinds, start=1):
@@ -63,8 +64,9 @@ def run(folder, seed, kinds):
 
 def _episode(fleet, kind, rng, log):
     """Return the time from the end of the fault until the cluster is healthy."""
-    n_before = len(fleet.events)
-    getattr(BadHost(fleet, rng, log), kind)()
+    n_before, fault = len(fleet.events), BadHost(fleet, rng, log)
+    spared = fault.spared() if kind in ON_ONE_HOST else set()
+    getattr(fault, kind)()
     ended_s = time.monotonic()
     fleet.await_health()
     healthy_s = time.monotonic() - ended_s
@@ -78,6 +80,8 @@ def _episode(fleet, kind, rng, log):
         fleet.await_health()
         healthy_s = time.monotonic() - ended_s
         host.run("crescando", "doctor")
+    if expelled := spared - fleet.processes.keys():
+        raise TortureError(f"processes of healthy hosts were expelled: {sorted(expelled)}")
     events = fleet.events[n_before:]
     slowest_s = max(each["end_s"] - each["start_s"] for each in events)
     log(
