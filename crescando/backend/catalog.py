@@ -187,6 +187,7 @@ class CatalogRequests(ConfigRequests):
         on_refused: Callable[[RefusedError], None] | None = None,
         *,
         waits: bool = True,
+        sent: Future[None] | None = None,
     ) -> None:
         """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`.
 
@@ -203,6 +204,8 @@ class CatalogRequests(ConfigRequests):
             senders.append(self.core.me)
             if self.sole_config() is None:
                 self.core.request_config_after(number)
+            if sent is not None:
+                resolve(sent, None)
 
         def send() -> None:
             try:
@@ -263,14 +266,14 @@ class CatalogRequests(ConfigRequests):
         return True
 
     def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
-        def update_and_check(config: StoreConfig, *, is_last: bool) -> bool:
-            # A reply may be older than a configuration that has been adopted meanwhile.
-            if not self._adopt_sole_config():
-                self._set_catalog(config)
-                self._cached_config = None
-            return check(self._tables, is_last=is_last)
+        self._poll_config(done, partial(self._check_catalog, check))
 
-        self._poll_config(done, update_and_check)
+    def _check_catalog(self, check: PollCheck[Catalog], config: StoreConfig, *, is_last: bool) -> bool:
+        # A reply may be older than a configuration that has been adopted meanwhile.
+        if not self._adopt_sole_config():
+            self._set_catalog(config)
+            self._cached_config = None
+        return check(self._tables, is_last=is_last)
 
     def _set_catalog(self, config: StoreConfig) -> None:
         before, self._stored = self._stored, config.catalog

@@ -107,7 +107,7 @@ class ConfigRequests(ClientDriver):
             numbered(number)
         self._pump.schedule_turn()
 
-    def _fetch_config(self, done: Future[Any], on_config: Callable[[int, StoreConfig], None]) -> None:
+    def _fetch_config(self, done: Future[Any], on_config: Callable[[int, StoreConfig], object]) -> None:
         """Pass the leader's log position and configuration to `on_config`, or fail `done`."""
 
         def on_reply(reply: Completion) -> None:

@@ -87,6 +87,7 @@ class DraftRequests(CatalogRequests):
         reserves_ids: bool = False,
         deferred: Sequence[TableSchema] = (),
         fences: Sequence[tuple[int, Fence | None]] = (),
+        sent: Future[None] | None = None,
     ) -> Future[Catalog]:
         """See `Backend.stage`."""
         done: Future[Catalog] = Future()
@@ -110,7 +111,9 @@ class DraftRequests(CatalogRequests):
                 fail(done, RefusedError(OUTDATED))
             return done.done()
 
-        self._change_catalog(message, done, is_staged, waits=False)
+        if sent is not None:
+            done.add_done_callback(lambda _: resolve(sent, None))
+        self._change_catalog(message, done, is_staged, waits=False, sent=sent)
         return done
 
     def defer_table(self, owner: int, table: TableSchema) -> None:

@@ -147,6 +147,7 @@ class ClientDriver:
         self._stalled: StalledWork | None = None
         """Set while the gate holds work back."""
         self._last_token = self._last_dequeued = 0
+        self.n_writes = 0
         self._last_write = 0
         """No dequeued operation with a higher token is a write."""
         self._is_pipelining = False  # Whether several batches left the queue together last time.
@@ -198,9 +199,12 @@ class ClientDriver:
             raise PluginError(self.read_refusal)
         # Indexing a `RequestBatch` would build each of its requests.
         now_s, common = perf_counter(), requests.shape if type(requests) is RequestBatch else None
+        has_write = False
         for index, pending in enumerate(pendings):
             if (common or requests[index].shape).kind is _READ:
                 pending.read_since_s = now_s
+            else:
+                has_write = True
         if self.is_partitioned and pendings and pendings[-1].read_since_s:
             self.placements.observe(requests[-1])
         if (observed := OBSERVED_READS.get()) is not None:
@@ -215,6 +219,7 @@ class ClientDriver:
                 # A thread that submits without waiting for its results is likely to submit more.
                 is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
                 first = self._last_token + 1
+                self.n_writes += has_write
                 try:
                     for pending in pendings:
                         pending.number = token = self._last_token = self._last_token + 1

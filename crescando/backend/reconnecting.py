@@ -17,9 +17,10 @@ from typing import Any
 
 from crescando._logs import get_logger
 from crescando._threads import Future
-from crescando.backend.config import POLL_INTERVAL_S
+from crescando.backend.config import POLL_INTERVAL_S, PollCheck
 from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import IdleTimeout
@@ -154,6 +155,12 @@ class ReconnectingBackend(LoopBackend):
 
     def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
         (self._send if self._is_connected and not self._held else self._hold)(_Control(start, done))
+
+    def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
+        if not (self.core.is_joined or self._is_successor or self._held):
+            # A new session's first fetch need not wait for its join. The held one reports any failure.
+            self._fetch_config(Future(), lambda _, config: self._check_catalog(check, config, is_last=False))
+        super()._poll_catalog(done, check)
 
     def _hold(self, work: _Work) -> None:
         self._held.append((self._deadline_s(), work))

@@ -181,11 +181,12 @@ class _Reserve:
             self._issue(_end(values), values.step)
         return values
 
-    def expected_start(self, want: _Want) -> int | None:
-        """Return the first value that a new request will receive, unless another store interferes."""
+    def expected_values(self, want: _Want) -> range | None:
+        """Return the values that a new request will receive, unless another store interferes."""
         if not self.stamp or self.waiting or self.restart is not None:
             return None
-        return self._values(want).start
+        values = self._values(want)
+        return values if want.room(_end(values)) >= 0 else None
 
     def settle(self, want: _Want, stored: int | None) -> bool:
         """End a claim and issue its values up to `stored`; return whether any are left to be returned."""
@@ -267,10 +268,16 @@ class SequenceRequests(CatalogRequests):
         assert column.identity is not None
         want = _Want(self, schema, column, column.identity, n, beyond, bool(n), Promise(), is_claim=True)
         want.is_tentative = is_tentative
+        return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want))
+
+    def expected_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None
+    ) -> range | None:
+        assert column.identity is not None
+        want = _Want(self, schema, column, column.identity, n, beyond, True, Promise())
         with self.reserves.lock:
             known = self.reserves.by_key.get(want.key)
-            expected = None if known is None else known.expected_start(want)
-        return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want), expected)
+            return None if known is None else known.expected_values(want)
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
         key, terms = _counter_of(schema, column)

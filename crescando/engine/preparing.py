@@ -14,6 +14,9 @@ from crescando.types import Scope
 LARGE_ROWS = 1 << 16
 """A write is prepared if it is expected to match this many rows in one storage process."""
 
+SAMPLE_ROWS = 2_048
+"""An estimate tests about this many rows of a table."""
+
 
 class Statement(NamedTuple):
     """An operation that has no log position yet."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any
@@ -27,16 +28,26 @@ class TableProfile:
         self._longest = max(parts, key=attrgetter("n_rows"))
         self._sample = _JoinedSample(parts)
 
+    @property
+    def n_rows(self) -> int:
+        """The size of the longest part."""
+        return self._longest.n_rows
+
+    def lower_bound(self, estimate: int) -> int:
+        """Return an estimate of matching rows, less three standard deviations of its sample."""
+        weight = self.n_rows / preparing.SAMPLE_ROWS
+        return int(estimate - 3 * math.sqrt(estimate * weight))
+
     def may_match_many(self, where: Term | None, parameters: tuple[Any, ...]) -> bool:
         """Return whether a predicate may match `LARGE_ROWS` in one process, judging only its equalities."""
         return self._longest.n_rows * self._share(where, parameters) >= preparing.LARGE_ROWS
 
-    def matches_few(self, where: Term | None, parameters: tuple[Any, ...]) -> bool:
-        """Return whether the sample shows that it does not. This costs more than a pipelined write."""
+    def matches_fewer(self, n_rows: int, where: Term | None, parameters: tuple[Any, ...]) -> bool:
+        """Return whether the sample shows fewer than `n_rows`. This costs more than a pipelined write."""
         if where is None or not self._sample.can_evaluate(where):
             return False
         try:
-            return self._sample.estimate(where, parameters) < preparing.LARGE_ROWS
+            return self._sample.estimate(where, parameters) < n_rows
         except CrescandoError:
             return False
 

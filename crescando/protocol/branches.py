@@ -87,6 +87,8 @@ class BranchReply(msgspec.Struct, frozen=True, array_like=True, tag="branch-repl
         The last log position that the process has received.
     share_done, is_waiting
         See `PreparationProgress`.
+    n_rows : int
+        In the reply to an `Estimate`, how many rows of the process the write is expected to match.
     """
 
     request: int
@@ -95,6 +97,7 @@ class BranchReply(msgspec.Struct, frozen=True, array_like=True, tag="branch-repl
     reason: str = ""
     share_done: float = 0.0
     is_waiting: bool = False
+    n_rows: int = 0
 
 
 class PreparationProgress(msgspec.Struct, frozen=True, array_like=True):

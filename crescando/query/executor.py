@@ -28,6 +28,7 @@ from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatch
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import detached
+from crescando.client.execution.sql_types import JustFetched
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
@@ -971,7 +972,8 @@ class Executor:
 
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         if run.is_ddl and run.planned_for:
-            verified(run.catalog(), run.planned_for)
+            is_fetched = isinstance(run.planned_for, JustFetched)
+            verified(run.dispatcher.backend.catalog() if is_fetched else run.catalog(), run.planned_for)
         from crescando.query.ddl.statements import Definition
         from crescando.query.ddl.waiting import running_ddl
 

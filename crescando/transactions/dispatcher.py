@@ -848,10 +848,18 @@ class TransactionDispatcher(Dispatcher):
 
     def verify_deferred(self) -> Steps[None]:
         """Verify the constraints that wait for the commit."""
+        work = self._work
+        if work.used_enforcement is None or work.used_enforcement.deferred.is_empty:
+            return
         try:
-            yield from self._work.used_enforcement.verify_deferred() if self._work.used_enforcement else ()
+            if work.anticipation is not None:
+                yield from work.anticipation.prepare_commit(work)
+            yield from work.used_enforcement.verify_deferred()
         except (SchemaChanged, RefusedError, ReadLostError, ReadCancelledError) as error:
-            raise self._work.translated(error) from None
+            raise work.translated(error) from None
+        finally:
+            if work.anticipation is not None:
+                work.anticipation.abandon()
 
     def verify_steps(self) -> Steps[None]:
         """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -32,6 +33,7 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.anticipation import Announced, Anticipation, may_ask_repeatedly
 from crescando.transactions.buffer.conflicts import depends_on_rows, write_resolving
+from crescando.transactions.buffer.early_probes import asks_early, look_up_generated
 from crescando.transactions.buffer.enforcement import Write
 from crescando.transactions.buffer.layout import layout_of
 from crescando.transactions.buffer.locking_overlay import LockingOverlay
@@ -289,12 +291,17 @@ class StatementRunner:
         parts: list[list[Request]],
         sources: Sequence[Rebindable],
     ) -> Steps[list[Any]]:
-        prefetched = [overlay]
+        prefetched, table = [overlay], parts[0][0].schema
+        assert table is not None
 
         def attempt(choice: Choice) -> Steps[list[Any]]:
             own = prefetched.pop() if prefetched else None
             if choice.route is Route.STAGED:
-                return self._stage(parts, sources, takes_turn=choice.is_last)
+                # The estimate is omitted while the table is busy.
+                is_brief = not facts.is_table_busy and write_paths.is_brief(
+                    self._work.home, table, facts.n_rows
+                )
+                return self._stage(parts, sources, takes_turn=choice.is_last, is_brief=is_brief)
             own, current = (own, parts) if self._work.forks is None else self._redirected(own, parts)
             return self.buffer(own, current, sources, None if choice.is_last else choice.rows_max)
 
@@ -315,7 +322,7 @@ class StatementRunner:
             self._sender.rows_max = None
 
     def _stage(
-        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, takes_turn: bool
+        self, parts: list[list[Request]], sources: Sequence[Rebindable], *, takes_turn: bool, is_brief: bool
     ) -> Steps[list[Any]]:
         from crescando.transactions.forks.writes import write_large
 
@@ -323,9 +330,8 @@ class StatementRunner:
         assert table is not None
         if work.home.backend is not work.home.unordered.backend:
             yield work.home.order.barrier()
-        write = partial(
-            write_large, parts=parts, skips_duplicates=getattr(sources[0], "skips_duplicates", False)
-        )
+        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
+        write = partial(write_large, parts=parts, skips_duplicates=skips_duplicates, is_brief=is_brief)
         try:
             return (yield from work.staged(table, write, takes_turn=takes_turn))
         except TableChangedError:
@@ -395,12 +401,15 @@ class StatementRunner:
             yield home.order.barrier()  # The session's undecided writes may supply keys.
         self.generation = generation
         try:
-            writes = [bound_to(each, planned) for each in (yield from generation.steps())]
-            complete = iter(writes)
-            parts = [[next(complete) for _ in each] for each in parts]
-            overlay = self.prefetch(parts)
-            n_logged = len(overlay.log)
-            outcomes = yield from self.run(overlay, parts, sources, True)
+            with ExitStack() as probes:
+                if generation.is_needed and asks_early(overlay):
+                    yield from look_up_generated(self._work, overlay, generation, probes)
+                writes = [bound_to(each, planned) for each in (yield from generation.steps())]
+                complete = iter(writes)
+                parts = [[next(complete) for _ in each] for each in parts]
+                overlay = self.prefetch(parts)
+                n_logged = len(overlay.log)
+                outcomes = yield from self.run(overlay, parts, sources, True)
         except Exception:
             yield from generation.settle()
             raise

@@ -53,6 +53,9 @@ BUSY_ROWS = 1 << 18
 CHANGED_MAX = 1 << 20
 """The rows that a statement can buffer if it cannot be staged."""
 
+COPIED_ROWS = 1 << 20
+"""A write to a fork is always prepared if a storage process has more rows, since it copies their columns."""
+
 STARVED_S = 1.0
 """How long a statement on a long table retries its transaction before it is staged."""
 
@@ -283,11 +286,21 @@ def estimated_rows(dispatcher: Dispatcher, write: Request) -> Steps[int | None]:
     profile = backend.long_tables.get(write.schema.id) or backend.long_tables.get(write.schema.shared_id)
     if profile is None or not profile.may_match_many(where, write.parameters):
         return None
-    if profile.matches_few(where, write.parameters):
+    if profile.matches_fewer(min(LARGE_ROWS, preparing.LARGE_ROWS), where, write.parameters):
         return None
     estimate = SizeEstimate(backend, write)
     yield estimate.done
-    return rows_if(is_large=estimate.turn is not None)
+    if estimate.turn is not None:
+        return max(LARGE_ROWS + 1, preparing.LARGE_ROWS)
+    return rows_if(is_large=is_large(profile.lower_bound(estimate.n_rows)))
+
+
+def is_brief(dispatcher: Dispatcher, table: TableSchema, n_rows: int | None) -> bool:
+    """Return whether a write of `estimated_rows` to a new fork of a table needs no preparation."""
+    if table.origin >= 0 or (n_rows or 0) >= preparing.LARGE_ROWS:
+        return False
+    profile = dispatcher.backend.long_tables.get(table.id)
+    return profile is None or profile.n_rows <= COPIED_ROWS
 
 
 def rows_if(*, is_large: bool) -> int | None:

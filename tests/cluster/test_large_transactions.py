@@ -15,6 +15,7 @@ from crescando.cli.elastic import _format_statements
 from crescando.errors import (
     ConflictError,
     ConstraintError,
+    CrescandoError,
     DeadlineError,
     DeadlockError,
     LockNotAvailableError,
@@ -26,6 +27,7 @@ from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import write_paths
 from crescando.transactions.commit import fences, passage
+from crescando.transactions.drafts import draft
 from crescando.transactions.drafts.rows import FLUSHED_MAX
 from crescando.transactions.forks.statement import ForkedChange
 from crescando.transactions.locks import implicit
@@ -208,8 +210,8 @@ def test_a_view_does_not_wait_for_a_fork(store):
 @quick_cases(every=3)
 @pytest.mark.parametrize("statement", [ODD, JOINED])
 def test_a_savepoint_undoes_a_write_of_unknown_outcome(store, monkeypatch, statement):
-    def late(change, request):
-        submit(change, request)
+    def late(change, request, **options):
+        submit(change, request, **options)
         raise DeadlineError("the reply is late")
 
     submit = ForkedChange.submit
@@ -522,3 +524,32 @@ def test_few_wide_rows_can_exceed_a_message(statement, in_transaction):
         with store.begin() if in_transaction else nullcontext(store) as writer:
             assert writer.sql(statement).affected == len(rows)
         assert sorted(store.table("t").select().rows()) == rows
+
+
+def test_a_fork_that_cannot_be_filled_aborts_its_transaction(store, monkeypatch):
+    """The update is already on its way then, and would change an empty fork."""
+    fork_write = draft.fork_write
+    monkeypatch.setattr(draft, "fork_write", lambda table, _: fork_write(table, 1 << 20))
+    tx = store.begin()
+    with pytest.raises(CrescandoError):
+        tx.sql(ODD)
+    with pytest.raises(CrescandoError):
+        tx.commit()
+    assert one(store, "SELECT count(*), sum(n) FROM t") == (N_ROWS, 0)
+
+
+def test_a_row_that_keeps_its_value_is_protected_once_the_fence_narrows(store, pool, monkeypatch):
+    """The fence narrows directly behind the write, before the statement has recorded its rows."""
+    end, writes = ForkedChange.end, []
+
+    def late_end(change, error):
+        writes.append(pool.submit(store.session("other").sql, "UPDATE t SET n = 5 WHERE id = 1"))
+        wait(writes, 0.3)
+        end(change, error)
+
+    monkeypatch.setattr(ForkedChange, "end", late_end)
+    with store.begin() as tx:
+        tx.sql("UPDATE t SET n = 0 WHERE kind = 1")
+        assert is_waiting(writes[0])
+    writes[0].result()
+    assert total(store) == 5

@@ -177,14 +177,16 @@ class SchemaChange:
             raise RefusedError(OUTDATED)
         return sent.result()
 
-    def submit(self, request: Request) -> Pending:
-        """Send the write with which the change takes effect, and wait for its outcome."""
+    def submit(self, request: Request, on_sent: Callable[[], None] | None = None) -> Pending:
+        """Send the write with which the change takes effect, call `on_sent`, and wait for the outcome."""
         self._is_submitted = bool(self.left_s)
-        return self._completed(request)
+        return self._completed(request, on_sent)
 
-    def _completed(self, request: Request) -> Pending:
+    def _completed(self, request: Request, on_sent: Callable[[], None] | None = None) -> Pending:
         sent = Pending(sessions=self.dispatcher.sessions)
         self.backend.submit_batch([request], [sent])
+        if on_sent is not None:
+            on_sent()
         self.wait(completion_steps(sent))
         return sent
 

@@ -22,7 +22,7 @@ from crescando.client.alteration.definitions import (
     requirements,
 )
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
-from crescando.client.alteration.validation import Rows, extreme, null_violation, verify
+from crescando.client.alteration.validation import Rows, extreme, is_empty, null_violation, verify
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
@@ -192,6 +192,9 @@ def _validate(
     """Check the rows of `stored` under the definition `table`; return the extremes of new identities."""
     not_null = [] if stored.is_hidden else needed.not_null  # A copy is checked while it is filled.
     if not (not_null or needed.constraints or needed.identities):
+        return {}
+    concerns_others = any(owner.name != table.name for owner, _ in needed.constraints)
+    if not (concerns_others or stored.is_hidden) and is_empty(statement, stored):
         return {}
     others = [held[name] for name in needed.other_tables if name in held]
     with statement.pin(each.name for each in (stored, *others)) as pinned:

@@ -24,10 +24,12 @@ from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
-from crescando.engine.statement.shape import Aggregate, Column
+from crescando.engine.statement.ranges import ranges_of_table
+from crescando.engine.statement.shape import Aggregate, Column, Kind, Shape
 from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.expressions.values.columns import take
+from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 
 HASHES_MAX = 1 << 25
@@ -130,6 +132,19 @@ class Rows:
             parts = computed.of_columns(dict(zip(inputs, page, strict=True)))
             if len(parts[0]):
                 yield parts, hashes_of(parts, seed)
+
+
+def is_empty(change: SchemaChange, table: TableSchema) -> bool:
+    """Return whether a locked table has no rows. That spares a migration the round trips of a pin."""
+    if (draft := change.dispatcher.draft) is not None:
+        if draft.is_empty(table):
+            return True
+        draft.require_stored(table.name)
+    if table.shared_id in change.backend.long_tables:
+        return False
+    shape = Shape(Kind.READ, table.id, table.version, aggregates=(Aggregate("count", None, "n"),))
+    (n_rows,) = merged_groups(change.send(Request(shape, (), ranges_of_table(table), schema=table)))
+    return n_rows.to_list() == [0]
 
 
 def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequence[Column]) -> None:

@@ -57,8 +57,6 @@ class Claim(NamedTuple):
 
     values: Promise[range]
     settle: Callable[[int | None], Promise[None]]
-    expected: int | None = None
-    """The first value, unless another store has advanced the counter; None if that is unknown."""
 
 
 class Backend(Protocol):
@@ -119,6 +117,11 @@ class Backend(Protocol):
     @property
     def event_loop(self) -> AbstractEventLoop:
         """The store's event loop, in which nothing may block."""
+        ...
+
+    @property
+    def n_writes(self) -> int:
+        """A count that grows whenever a write is submitted."""
         ...
 
     @property
@@ -244,8 +247,12 @@ class Backend(Protocol):
         reserves_ids: bool = False,
         deferred: Sequence[TableSchema] = (),
         fences: Sequence[tuple[int, Fence | None]] = (),
+        sent: Future[None] | None = None,
     ) -> Future[Any]:
-        """Change what a draft holds, without waiting for locks; see `routing.control.Stage`."""
+        """Change what a draft holds, without waiting for locks; see `routing.control.Stage`.
+
+        `sent` completes once later requests can only follow it in the log, or it has failed.
+        """
         ...
 
     def defer_table(self, owner: int, table: TableSchema) -> None:
@@ -299,6 +306,15 @@ class Backend(Protocol):
         is_tentative: bool = False,
     ) -> Claim:
         """Like `take_values`, but tentative on request, or if `beyond` is ahead of the counter."""
+        ...
+
+    def expected_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None
+    ) -> range | None:
+        """Return what the next request will receive, unless another store has advanced the counter.
+
+        Return None if that is unknown.
+        """
         ...
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:

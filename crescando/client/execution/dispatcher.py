@@ -134,6 +134,9 @@ class PrivateTables(Protocol):
     def require_stored(self, name: str) -> None:
         """If a locked table has buffered writes, store them and raise a refusal that `is_contention`."""
 
+    def is_empty(self, table: TableSchema) -> bool:
+        """Return whether a table is known to have no rows."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Rebound:

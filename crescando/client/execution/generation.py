@@ -55,7 +55,7 @@ class Generation:
                 if key is not None and not current.may_advance(write.schema, column):
                     key = None
                 self.has_keys |= key is not None
-                if n := _n_missing(write, column):
+                if n := n_missing(write, column):
                     current.check_generation(write.schema, column)
                     self._wanted.append((step, write.schema, column, n, key))
         self.is_needed = bool(self._wanted)
@@ -79,23 +79,33 @@ class Generation:
 
     def writes(self) -> list[Request]:
         """Return the complete writes, once the promises are done. Raises `SchemaChanged` if one is stale."""
-        from crescando.client.execution.defaults import filled
+        for (_, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
+            self.current.record(schema, column, promise.result()[-1])
+        return self.with_values(self.values())
+
+    def values(self) -> list[range]:
+        """Return the values, once the promises are done."""
+        return [each.result() for each in self.start()]
+
+    def expected_values(self) -> list[range] | None:
+        """Before `start`, predict `values` if that is possible."""
+        expected: list[range] = []
+        last: dict[tuple[int, int], int] = {}
+        for _, schema, column, n, beyond in self._wanted:
+            beyond = furthest(column, (beyond, last.get((schema.id, column.id))))
+            if not (values := self._backend.expected_values(schema, column, n, beyond)):
+                return None
+            expected.append(values)
+            last[schema.id, column.id] = values[-1]
+        return expected
+
+    def with_values(self, all_values: Sequence[range]) -> list[Request]:
+        """Return the writes as they are with some `values`."""
         from crescando.client.execution.generated import with_generated
 
         writes = list(self._writes)
-        for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
-            write = writes[step]
-            self.current.record(schema, column, promise.result()[-1])
-            if type(write.parameters) is Row:
-                writes[step] = with_value(write, write.parameters, schema, column, promise.result()[0])
-                continue
-            index, columns, ranges = write.shape.columns.index(column.id), [*write.parameters], write.ranges
-            columns[index] = filled(columns[index], promise.result())
-            if column.name == schema.partition_key:
-                positions = ring_positions(schema, columns[index])
-                columns = list(with_positions(schema, tuple(columns[: len(write.shape.columns)]), positions))
-                ranges = ranges_of_positions(positions)
-            writes[step] = replace(write, parameters=tuple(columns), ranges=ranges)
+        for (step, schema, column, _, _), values in zip(self._wanted, all_values, strict=True):
+            writes[step] = with_identities(writes[step], schema, column, values)
         for step in {step for step, schema, *_ in self._wanted if schema.has_generated}:
             writes[step] = with_generated(writes[step])
         return writes
@@ -111,6 +121,21 @@ class Generation:
         return [claim.settle((used or {}).get(column.id)) for column, claim in claims]
 
 
+def with_identities(write: Request, schema: TableSchema, column: ColumnDef, values: range) -> Request:
+    """Return an insert with generated values in place of the NULLs of a column."""
+    from crescando.client.execution.defaults import filled
+
+    if type(write.parameters) is Row:
+        return with_value(write, write.parameters, schema, column, values[0])
+    index, columns, ranges = write.shape.columns.index(column.id), [*write.parameters], write.ranges
+    columns[index] = filled(columns[index], values)
+    if column.name == schema.partition_key:
+        positions = ring_positions(schema, columns[index])
+        columns = list(with_positions(schema, tuple(columns[: len(write.shape.columns)]), positions))
+        ranges = ranges_of_positions(positions)
+    return replace(write, parameters=tuple(columns), ranges=ranges)
+
+
 def with_value(write: Request, row: Row, schema: TableSchema, column: ColumnDef, value: int) -> Request:
     """Return an insert of one row with a generated value filled in."""
     values, ranges = list(row.values), write.ranges
@@ -120,7 +145,8 @@ def with_value(write: Request, row: Row, schema: TableSchema, column: ColumnDef,
     return replace(write, parameters=Row(row.types, tuple(values)), ranges=ranges)
 
 
-def _n_missing(write: Request, column: ColumnDef) -> int:
+def n_missing(write: Request, column: ColumnDef) -> int:
+    """Return the number of rows of an insert that need a generated value."""
     if type(write.parameters) is Row:
         return int(furthest_of(write, column) is None)
     valid = values_of(write, column).valid

@@ -67,6 +67,11 @@ class SizeEstimate:
         return max(large, default=0 if self._round.is_overdue else None)
 
     @property
+    def n_rows(self) -> int:
+        """The matching rows of the process that has the most."""
+        return max((each.n_rows for each in self._round.replies.values()), default=0)
+
+    @property
     def is_large_everywhere(self) -> bool:
         """Whether some process has answered, and all that have would prepare the write."""
         return {each.state for each in self._round.replies.values()} == {"unprepared"}
@@ -76,6 +81,8 @@ def can_fork(backend: Backend, tables: Sequence[int]) -> Steps[bool]:
     """Return whether the storage processes can now fork some tables, and merge rows into them."""
     if backend.has_lost_table():  # The change of the catalog would wait for its last replica.
         return False
+    if tables[0] in backend.long_tables:  # Only an engine with branches reports those.
+        return True
     asked = SizeEstimate(backend, Request(MergeShape(Kind.UPDATE, tables[0], 0), (), (FULL_RING,)))
     yield asked.done
     return asked.is_large_everywhere

@@ -20,6 +20,10 @@ else:
     SqlResult = Answer | WriteResult | None
 
 
+class JustFetched(dict[str, TableSchema | None]):
+    """A `planned_for` whose caller has fetched the catalog for this execution, so that DDL need not."""
+
+
 class SqlHandle(Protocol):
     """A submitted SQL statement. Call `result` or await the handle."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from crescando.engine import preparing
 from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.requests import Request
 
@@ -28,4 +29,5 @@ def needs_estimate(long_tables: Mapping[int, TableProfile], write: Request, n_un
     """Return whether to ask storage about the latest of `n_undecided` writes that `may_be_large`."""
     if n_undecided > SAMPLED_MAX:
         return n_undecided <= PIPELINED_MAX
-    return not long_tables[write.shape.table].matches_few(write.shape.where, write.parameters)
+    profile = long_tables[write.shape.table]
+    return not profile.matches_fewer(preparing.LARGE_ROWS, write.shape.where, write.parameters)

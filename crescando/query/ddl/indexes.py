@@ -30,7 +30,8 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 def create_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute CREATE INDEX."""
     node = parsed.tree
-    name = changes.base_table(name_of(node.this), run.initial_catalog()).name
+    fetched = run.initial_catalog()
+    name = changes.base_table(name_of(node.this), fetched).name
     if node.args["modifier"] == "unique":
         changes.change_table(run, name, partial(_with_index, node))
         return
@@ -44,7 +45,7 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
             change.commit([new])
 
     change.announce([name])
-    change.run(attempt)
+    change.run(attempt, fetched)
 
 
 def try_create_index(dispatcher: Dispatcher, node: Node) -> bool:

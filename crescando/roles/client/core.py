@@ -96,7 +96,6 @@ from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Message, submission
 from crescando.routing.ecast.messages import (
-    ConfigRequest,
     ConfigState,
     QuorumStatus,
     ReadRefused,
@@ -270,7 +269,7 @@ class Client:
         It has none if the leader or the connection changes meanwhile.
         """
         if self.multicast.lead is not None:
-            self._out.send.append((self.multicast.lead, ConfigRequest(after=number)))
+            self._out.send.append((self.multicast.lead, self.config_cache.request(after=number)))
 
     def query_config(self, token: int) -> None:
         """Request the current Config from the leader; the outcome is a `ConfigState`."""
@@ -424,19 +423,11 @@ class Client:
                 self._uploader.on_message(peer, message)
             case QuorumStatus():
                 self._quorum.on_quorum(peer, is_there=message.has_leader)
-            case ConfigState() if message.after:
-                self.config_cache.update(message.position, message.config)
-                self._configs.on_reply(message)
             case ConfigState():
-                self.config_cache.on_reply(message.position, message.config)
-                if message.config:
-                    self.detours.on_config()
-                    self._divert_reads(now_s)
-                self._events += self._configs.on_reply(message)
-                self._inquiries.confirm(message.storages)
-                self._out.connect += self._reconnector.add_storages(
-                    message.storages, self._storages, self._storage_watch
-                )
+                if (state := self.config_cache.completed(message)) is None:
+                    self._out.send.append((peer, self.config_cache.request()))
+                else:
+                    self._on_config_state(state, now_s)
             case _:
                 self._quorum.on_message(peer)
                 self.multicast.on_message(peer, message, now_s)
@@ -823,7 +814,7 @@ class Client:
             send += [(peer, Ping(now_s)) for peer in suspicions.poll(now_s, self._oldest_requests())]
             has_choice = suspicions.suspects and self.reachable
             if has_choice and multicast.lead is not None and self.detours.needs_config(now_s):
-                send.append((multicast.lead, ConfigRequest()))
+                send.append((multicast.lead, self.config_cache.request()))
             self._divert_reads(now_s)
         if suspicions.suspects and not suspicions.is_transferring(now_s):
             request = self._inquiries.request_counts(self._operations, multicast.acknowledged)
@@ -882,7 +873,22 @@ class Client:
         for failed in message.failed:
             self._on_failed(failed)
 
+    def _on_config_state(self, state: ConfigState, now_s: float) -> None:
+        if state.after:
+            self.config_cache.update(state.position, state.config)
+            self._configs.on_reply(state)
+            return
+        self.config_cache.on_reply(state.position, state.config)
+        if state.config:
+            self.detours.on_config()
+            self._divert_reads(now_s)
+        self._events += self._configs.on_reply(state)
+        self._inquiries.confirm(state.storages)
+        self._out.connect += self._reconnector.add_storages(
+            state.storages, self._storages, self._storage_watch
+        )
+
     def _send_config_request(self) -> None:
         if self.multicast.lead is not None:
-            request = ConfigRequest(wants_config=bool(self._configs.queries))
+            request = self.config_cache.request(wants_config=bool(self._configs.queries))
             self._out.send.append((self.multicast.lead, request))

@@ -156,6 +156,8 @@ class ConfigRequest(msgspec.Struct, frozen=True, array_like=True, tag="config-re
     """The router that should lead instead, if the sender is a supervisor that finds the leader slow."""
     after: int = 0
     """The number of a message of the sender. If set, the leader replies once that message is in the log."""
+    known: bytes = b""
+    """The digest of a Config that the sender has; see `config_history`."""
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag="outdated"):
@@ -193,6 +195,8 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
     usage: Usage = NO_USAGE
     after: int = 0
     """If the request had one, the last number of its sender that is in the log."""
+    base: bytes = b""
+    """If set, `config` is only the difference from the Config with this digest."""
 
 
 class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to"):

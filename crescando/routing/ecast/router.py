@@ -27,6 +27,7 @@ from crescando.locking.messages import LockReport, LockRequests
 from crescando.process import Output, Usage, earliest
 from crescando.routing.base import Config
 from crescando.routing.batch import Submission, submission_error
+from crescando.routing.ecast.config_history import ConfigHistory
 from crescando.routing.ecast.laggards import LagMonitor
 from crescando.routing.ecast.leases import Leases
 from crescando.routing.ecast.limits import RouterLimits
@@ -127,7 +128,8 @@ class Router(Generic[C]):
         self.presence = LeaderPresence(self.limits.leaderless_s)
         self._connected: dict[ProcessId, str] = {}  # Each with the version that it has stated.
         self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
-        self._awaited: dict[ProcessId, deque[int]] = {}  # By sender, the values of `ConfigRequest.after`.
+        self._awaited: dict[ProcessId, deque[ConfigRequest]] = {}  # By sender, those that have `after`.
+        self._sent_configs = ConfigHistory()
         self._lead_ballot: Ballot | None = None  # Set while this router acts as the leader.
         self._must_reset = False  # Whether a snapshot has invalidated the leader state.
         self._credit_for = (-1, -1), 0  # The last arguments and result of `RouterLimits.credit`.
@@ -296,7 +298,7 @@ class Router(Generic[C]):
                     self._out.reset.append(peer)
             case ConfigRequest() if message.after:
                 if self._is_leading and peer in self._connected:
-                    self._awaited.setdefault(peer, deque(maxlen=AWAITED_MAX)).append(message.after)
+                    self._awaited.setdefault(peer, deque(maxlen=AWAITED_MAX)).append(message)
             case ConfigRequest():
                 self._on_config_request(peer, message, now_s)
             case LeaseRequest():
@@ -433,7 +435,8 @@ class Router(Generic[C]):
             lagging = self.lag_monitor.overdue(now_s, self.presence.recovered_at_s)
             if self.locks is not None:
                 lagging += tuple(x for x in self.locks.manager.overdue(now_s) if x not in lagging)
-        config = self.log.mseq.config.encode() if message.wants_config else b""
+        encoded = self.log.mseq.config.encode() if message.wants_config else b""
+        config, base = self._sent_configs.shortened(encoded, message.known)
         storages = sorted(member for member in self.log.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
         lost = sorted(x for x in self.log.mseq.config.members() if x.role != "client" and x.node in nodes)
@@ -445,6 +448,7 @@ class Router(Generic[C]):
             tuple(lost),
             message.sent_s,
             self.usage(),
+            base=base,
         )
         self._out.send.append((peer, state))
         if message.successor is None:
@@ -693,13 +697,14 @@ class Router(Generic[C]):
     def _report_configs(self) -> None:
         """Send the Config to the senders whose changes it now includes, before these are reported stable."""
         mseq = self.log.mseq
-        for peer, numbers in list(self._awaited.items()):
+        for peer, requests in list(self._awaited.items()):
             learned = mseq.learned_of(peer)
-            if numbers[0] <= learned:
-                self._out.send.append((peer, ConfigState(mseq.position, mseq.config.encode(), after=learned)))
-            while numbers and numbers[0] <= learned:
-                numbers.popleft()
-            if not numbers:
+            if requests[0].after <= learned:
+                config, base = self._sent_configs.shortened(mseq.config.encode(), requests[-1].known)
+                self._out.send.append((peer, ConfigState(mseq.position, config, after=learned, base=base)))
+            while requests and requests[0].after <= learned:
+                requests.popleft()
+            if not requests:
                 del self._awaited[peer]
 
     def _follow(self, now_s: float) -> None:

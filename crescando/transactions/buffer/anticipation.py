@@ -12,7 +12,8 @@ Invariants:
 - A statement receives all its locks in advance or none, and then neither do the later ones.
 - Before a statement waits for a lock, those of the later ones are released. So no new deadlock can occur.
 - A lock that no statement has used is released when its statement ends, and so is an identity value.
-- A row is looked up after its lock is held, and forgotten with that lock.
+- A row is looked up after its lock is held, and forgotten with that lock. Only the row that an upsert finds
+  by a unique value is read first, and that read is repeated if a holder of its lock can have written since.
 """
 
 from __future__ import annotations
@@ -30,22 +31,27 @@ from crescando.client.execution.batches import combine_writes, rows_of, writes_o
 from crescando.client.execution.claims import furthest_of, identities_of
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import with_generated
-from crescando.client.execution.generation import with_value
+from crescando.client.execution.generation import n_missing, with_identities
 from crescando.client.execution.local_rows import hashable
 from crescando.client.futures.waiting import Steps, together
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import ATTEMPT_MAX
-from crescando.engine.statement.shape import Kind, Row
+from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadFailedError, RefusedError, StatementError
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
+from crescando.transactions.buffer.early_probes import deferred_parents
 from crescando.transactions.buffer.enforcement import Tables
 from crescando.transactions.buffer.layout import Name, Values, projector
 from crescando.transactions.buffer.locking_overlay import LockingOverlay, TentativeLock
-from crescando.transactions.buffer.lookups import Lookup
+from crescando.transactions.buffer.lookups import Found, Lookup
 from crescando.transactions.buffer.overlay import Overlay, has_update
+from crescando.transactions.buffer.probes import probe_of
 from crescando.transactions.commit.rounds import Rounds
+from crescando.types import Position
+
+_Results = dict[Lookup, tuple[Found, Position]]
 
 
 class Announced(NamedTuple):
@@ -86,9 +92,10 @@ class _Need(NamedTuple):
 
 @dataclass(slots=True)
 class _Statement:
-    announced: Announced
-    counters: list[_Counter]
-    """Those from which it takes one value each."""
+    announced: Announced | None
+    """None for the commit."""
+    counters: dict[_Counter, int]
+    """How many values it takes from each."""
     needs: list[_Need] = field(default_factory=list)
 
 
@@ -109,18 +116,38 @@ class Anticipation:
 
     def prepare(self, work: Work, statements: Sequence[Announced]) -> Steps[None]:
         """Prepare as many of the next statements as possible. They report any error themselves."""
+        return self._preparing(self._prepare_statements(work, statements))
+
+    def prepare_commit(self, work: Work) -> Steps[None]:
+        """Prepare the verification of the deferred foreign keys, after which the caller must `abandon`."""
+        return self._preparing(self._prepare_references(work))
+
+    def _prepare_statements(self, work: Work, statements: Sequence[Announced]) -> Steps[None]:
+        yield from self._choose(work, statements)
+        if (starts := self._claim_values(work)) is None:
+            yield from (each.values for each in self._claims.values())
+            starts = self._starts()
+        yield from self._fetch(work, starts)
+        yield from (each.values for each in self._claims.values())
+        if self._starts() != starts:  # Another client has advanced a counter.
+            self._release_upcoming(0)
+            yield from self._fetch(work, self._starts())
+
+    def _prepare_references(self, work: Work) -> Steps[None]:
+        wanted: list[_Need] = []
+        for schema, key, values in deferred_parents(work):
+            if len(values) <= ATTEMPT_MAX and (parent := self._parent(work, schema, key)) is not None:
+                for each in probe_of(parent, key.references).without_local(values):
+                    wanted += self._need(parent, key.references, each, LockStrength.KEY_SHARE)
+        if wanted:
+            self._upcoming.append(_Statement(None, {}))
+            needs = yield from self._lock([wanted])
+            self._remember(needs, (yield from _look_up(work, needs)))
+
+    def _preparing(self, steps: Steps[None]) -> Steps[None]:
         self.abandon()
         try:
-            yield from self._choose(work, statements)
-            self._claim_values(work)
-            if any(each.expected is None for each in self._claims.values()):
-                yield from (each.values for each in self._claims.values())
-            starts = self._starts()
-            yield from self._fetch(work, starts)
-            yield from (each.values for each in self._claims.values())
-            if self._starts() != starts:  # Another client has advanced a counter.
-                self._release_upcoming(0)
-                yield from self._fetch(work, self._starts())
+            yield from steps
         except (StatementError, ReadFailedError, RefusedError, SchemaChanged):
             self.abandon()
         except BaseException:
@@ -133,11 +160,9 @@ class Anticipation:
     def begin_statement(self, work: Work, actual: Announced) -> tuple[Request, bool]:
         """Pass the next statement its locks. Return its request, and whether that has new identity values."""
         statement, request = self._upcoming.popleft(), actual.request
-        if (
-            actual.source is statement.announced.source is not None
-            and actual.inputs == statement.announced.inputs
-        ):
-            request = statement.announced.request  # A volatile default, such as a random key, is bound once.
+        announced = statement.announced
+        if announced and actual.source is announced.source is not None and actual.inputs == announced.inputs:
+            request = announced.request  # A volatile default, such as a random key, is bound once.
         self._current = self._take_needs(statement)
         for each in self._current:
             if each.strength is not LockStrength.KEY_SHARE:
@@ -145,10 +170,10 @@ class Anticipation:
         if not statement.counters or _counters_of(request) != statement.counters:
             return request, False
         values = {}
-        for counter in statement.counters:
-            values[counter] = self._claims[counter].values.result()[self._n_taken[counter]]
-            self._n_taken[counter] += 1
-            work.home.current_values.record(counter.schema, counter.column, values[counter])
+        for counter, n in statement.counters.items():
+            values[counter] = self._claims[counter].values.result()[self._n_taken[counter] :][:n]
+            self._n_taken[counter] += n
+            work.home.current_values.record(counter.schema, counter.column, values[counter][-1])
         if not self._upcoming:
             self.settle_claims()
         return _with_values(request, values), True
@@ -183,9 +208,12 @@ class Anticipation:
                 or schema.view
             ):
                 return
-            if counters is None or (counters and schema.id in suppliers):
+            if counters and schema.id in suppliers:
                 return  # Its identity values may depend on earlier rows.
             if not (yield from self._locker.attempt_table(schema.id, LockMode.ROW_EXCLUSIVE)):
+                return
+            if counters is None:  # It takes its values itself, so only its other keys are known.
+                self._upcoming.append(_Statement(each, {}))
                 return
             if not counters and any(map(identities_of, writes_of(each.request))):
                 suppliers.add(schema.id)
@@ -193,23 +221,25 @@ class Anticipation:
 
     # Identity values.
 
-    def _claim_values(self, work: Work) -> None:
-        for counter, n in Counter(x for each in self._upcoming for x in each.counters).items():
+    def _claim_values(self, work: Work) -> dict[_Counter, int] | None:
+        """Request the values, and return the expected first value of each counter, if all are known."""
+        starts, totals = {}, Counter[_Counter]()
+        for each in self._upcoming:
+            totals.update(each.counters)
+        for counter, n in totals.items():
             schema, column = counter.schema, counter.column
             work.home.current_values.check_generation(schema, column)
             beyond = work.overlay_of(schema).supplied_keys.get(column.id)
             if not work.home.current_values.may_advance(schema, column):
                 beyond = None
+            if expected := work.backend.expected_values(schema, column, n, beyond):
+                starts[counter] = expected.start
             self._claims[counter] = work.backend.claim_values(schema, column, n, beyond, is_tentative=True)
+        return starts if len(starts) == len(self._claims) else None
 
     def _starts(self) -> dict[_Counter, int]:
-        """Return the first value of each claim, or the expected one."""
-        starts = {}
-        for counter, claim in self._claims.items():
-            first = claim.values.result().start if claim.values.done() else claim.expected
-            assert first is not None
-            starts[counter] = first
-        return starts
+        """Return the first value of each claim."""
+        return {counter: claim.values.result().start for counter, claim in self._claims.items()}
 
     def settle_claims(self) -> None:
         """Return the identity values that no statement has taken."""
@@ -223,15 +253,34 @@ class Anticipation:
     def _fetch(self, work: Work, starts: dict[_Counter, int]) -> Steps[None]:
         following, wanted = dict(starts), []
         for statement in self._upcoming:
-            values = {counter: following[counter] for counter in statement.counters}
-            for counter in values:
-                following[counter] += counter.step
+            assert statement.announced is not None
+            values = {}
+            for counter, n in statement.counters.items():
+                values[counter] = range(
+                    following[counter], following[counter] + n * counter.step, counter.step
+                )
+                following[counter] = values[counter].stop
             wanted.append(self._needs_of(work, _with_values(statement.announced.request, values)))
-        yield from self._lock_and_look_up(work, wanted)
-        yield from self._lock_and_look_up(work, [self._found_rows(x.needs) for x in self._upcoming])
+        needs = yield from self._lock(wanted)
+        finding, n_writes = [each for each in needs if each.finds_rows], work.backend.n_writes
+        was_local = self._are_local(finding)
+        results = yield from _look_up(work, [*needs, *map(_for_whole_rows, finding)])
+        self._remember(needs, results)
+        if not finding:
+            return
+        rows = yield from self._lock([self._found_rows(each.needs) for each in self._upcoming])
+        if was_local and self._are_local(rows) and n_writes == work.backend.n_writes:
+            self._remember(rows, _by_primary_key(map(_for_whole_rows, finding), results))
+        else:
+            self._remember(rows, (yield from _look_up(work, rows)))
 
-    def _lock_and_look_up(self, work: Work, wanted: Sequence[Iterable[_Need]]) -> Steps[None]:
-        """Add further needs to each upcoming statement."""
+    def _are_local(self, needs: Iterable[_Need]) -> bool:
+        """Return whether only a write that this client submits can change some rows under their locks."""
+        tables = {each.lock.name[0] for each in needs}
+        return not (self._locker.lenders or any(map(self._locker.is_central, tables)))
+
+    def _lock(self, wanted: Sequence[Iterable[_Need]]) -> Steps[list[_Need]]:
+        """Add further needs to each upcoming statement, and return those whose locks it then holds."""
         locker, added = self._locker, dict[Name, tuple[int, _Need]]()
         for at, needs in enumerate(wanted):
             for each in needs:
@@ -243,14 +292,13 @@ class Anticipation:
         yield from together([locker.attempt(names, strength) for (_, strength), names in groups.items()])
         refused = [at for name, (at, each) in added.items() if locker.held.get(name, -1) < each.strength]
         self._release_upcoming(n_kept := min(refused, default=len(wanted)))
-        needs, values = [each for at, each in added.values() if at < n_kept], dict[Lookup, list[Values]]()
-        for each in needs:
-            values.setdefault(each.lookup, []).append(each.lock.values)
-        results = yield from work.rounds.look_up_all(values)
+        return [each for at, each in added.values() if at < n_kept]
+
+    def _remember(self, needs: Iterable[_Need], results: _Results) -> None:
         for each in needs:
             found, position = results[each.lookup]
             key, rows = (each.lookup, each.lock.values), found.get(each.lock.values, [])
-            locker.remember(each.overlay.prefetched, key, (rows, position))
+            self._locker.remember(each.overlay.prefetched, key, (rows, position))
 
     def _release_upcoming(self, n_kept: int) -> None:
         """Release the locks of the upcoming statements, apart from those of the first."""
@@ -299,16 +347,17 @@ class Anticipation:
                 values = projector(layout, layout.parts_of(key.key))(row)
                 for each in self._need(overlay, key.key, values, LockStrength.NO_KEY_UPDATE):
                     yield each._replace(finds_rows=updates)
-            elif isinstance(key, ForeignKey) and (parent := self._parent(work, layout.schema, key)):
-                values = projector(layout, layout.indices_of(key.columns))(row)
-                yield from self._need(parent, key.references, values, LockStrength.KEY_SHARE)
+            elif isinstance(key, ForeignKey):
+                is_deferred = key.is_deferrable and work.enforcement.deferred.applies_to(
+                    layout.schema.name, key
+                )
+                if not is_deferred and (parent := self._parent(work, work.catalog().get(key.table), key)):
+                    values = projector(layout, layout.indices_of(key.columns))(row)
+                    yield from self._need(parent, key.references, values, LockStrength.KEY_SHARE)
 
-    def _parent(self, work: Work, child: TableSchema, key: ForeignKey) -> Overlay | None:
-        """Return the table whose primary key a statement will look up for a foreign key, if any."""
-        parent = work.catalog().get(key.table)
+    def _parent(self, work: Work, parent: TableSchema | None, key: ForeignKey) -> Overlay | None:
+        """Return the overlay of a table if a foreign key references its primary key, and it is unlocked."""
         if parent is None or parent.declared_key != key.references or parent.locked_by:
-            return None
-        if key.is_deferrable and work.enforcement.deferred.applies_to(child.name, key):
             return None
         return (
             work.overlay_of(parent) if self._locker.try_lock_table(parent.id, LockMode.LOCKED_ROWS) else None
@@ -333,6 +382,29 @@ class Anticipation:
             yield _Need(overlay, lookup, TentativeLock(columns, values, name, before), strength)
 
 
+def _look_up(work: Work, needs: Iterable[_Need]) -> Steps[_Results]:
+    values: dict[Lookup, list[Values]] = {}
+    for each in needs:
+        values.setdefault(each.lookup, []).append(each.lock.values)
+    return work.rounds.look_up_all(values)
+
+
+def _for_whole_rows(need: _Need) -> _Need:
+    layout = need.lookup.layout
+    return need._replace(lookup=Lookup.of(layout, need.lookup.indices, Lookup.by_key(layout).outputs))
+
+
+def _by_primary_key(needs: Iterable[_Need], results: _Results) -> _Results:
+    """Return the whole rows that some lookups have found, as those of a lookup by key."""
+    by_key: _Results = {}
+    for each in needs:
+        (found, position), lookup = results[each.lookup], Lookup.by_key(each.lookup.layout)
+        rows, earliest = by_key.get(lookup, ({}, position))
+        rows.update(lookup.grouped(found.get(each.lock.values, ())))
+        by_key[lookup] = rows, min(earliest, position)
+    return by_key
+
+
 def may_ask_repeatedly(request: Request) -> bool:
     """Return whether a single statement may need more than one lookup."""
     assert request.schema is not None
@@ -340,30 +412,32 @@ def may_ask_repeatedly(request: Request) -> bool:
     return inserts and request.schema.has_rules
 
 
-def _counters_of(request: Request) -> list[_Counter] | None:
-    """Return the counters from which a write takes one value each, or None if it uses one in another way."""
-    counters, has_keys = list[_Counter](), False
+def _counters_of(request: Request) -> dict[_Counter, int] | None:
+    """Return how many values a write takes from each counter, or None if it uses one in another way."""
+    counters, has_keys = list[tuple[_Counter, int]](), False
     for write in writes_of(request):
         assert write.schema is not None
         for column in identities_of(write):
             assert column.identity is not None
-            if type(write.parameters) is not Row or column.identity.cycles:
+            if column.identity.cycles or not rows_of(write):
                 return None
             if furthest_of(write, column) is None:
                 ids = write.schema.id, column.id
-                counters.append(_Counter(ids, write.schema, column, column.identity.step))
+                counters.append((_Counter(ids, write.schema, column, column.identity.step), rows_of(write)))
+            elif n_missing(write, column):
+                return None
             else:
                 has_keys = True
-    is_mixed = (counters and has_keys) or len(set(counters)) < len(counters)
-    return None if is_mixed else counters
+    is_mixed = (counters and has_keys) or len(dict(counters)) < len(counters)
+    return None if is_mixed else dict(counters)
 
 
-def _with_values(request: Request, values: dict[_Counter, int]) -> Request:
+def _with_values(request: Request, values: dict[_Counter, range]) -> Request:
     if not values:
         return request
     writes = writes_of(request)
-    for (counter, value), at in product(values.items(), range(len(writes))):
-        if isinstance(row := writes[at].parameters, Row) and writes[at].shape.columns:
-            filled = with_value(writes[at], row, counter.schema, counter.column, value)
+    for (counter, own), at in product(values.items(), range(len(writes))):
+        if writes[at].shape.columns:
+            filled = with_identities(writes[at], counter.schema, counter.column, own)
             writes[at] = with_generated(filled) if counter.schema.has_generated else filled
     return writes[0] if len(writes) == 1 else combine_writes(writes)

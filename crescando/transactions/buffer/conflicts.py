@@ -7,6 +7,7 @@ ordinary writes, by reads that the commit validates.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -50,6 +51,16 @@ def write_resolving(
     overlay: Overlay, backend: Backend, requests: Sequence[Request], skips_duplicates: bool
 ) -> Steps[list[Count]]:
     """Like `Overlay.write`. A request's arbiters also apply to the following ones that have none."""
+    from crescando.transactions.buffer.early_probes import asks_early
+
+    updates = [each for each in requests if each.shape.kind is Kind.UPDATE]
+    with overlay.fetching_early(updates[0]) if updates and asks_early(overlay) else nullcontext():
+        return (yield from _write_resolving(overlay, backend, requests, skips_duplicates))
+
+
+def _write_resolving(
+    overlay: Overlay, backend: Backend, requests: Sequence[Request], skips_duplicates: bool
+) -> Steps[list[Count]]:
     starts = [at for at, each in enumerate(requests) if each.arbiters is not None or not at]
     mark, counts = overlay.mark(), list[Count]()
     try:

@@ -40,6 +40,11 @@ class Deferral:
         self._modes: Mapping[ConstraintName | None, bool] = {}
         """Whether a constraint has been deferred. None stands for all others."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no value awaits verification."""
+        return not self._pending
+
     def mark(self) -> DeferralMark:
         """Return the current state, for `revert`."""
         return self._pending, len(self._pending), self._modes
@@ -79,6 +84,14 @@ class Deferral:
             or (isinstance(key, ForeignKey) and key.table == table and not all(values.values()))
             for owner, key, values in self._pending
         )
+
+    def references(self) -> dict[tuple[str, ForeignKey], dict[Values, bool]]:
+        """Return the pending values of each foreign key."""
+        found: dict[tuple[str, ForeignKey], dict[Values, bool]] = {}
+        for table, key, values in self._pending:
+            if isinstance(key, ForeignKey):
+                found.setdefault((table, key), {}).update(values)
+        return found
 
     def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> list[Unverified]:
         """Set the mode of some constraints, or of all. Remove and return what must be verified now.

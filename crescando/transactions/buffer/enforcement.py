@@ -40,6 +40,7 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.deferral import ALL_ROWS, ConstraintName, Deferral, current_keys
+from crescando.transactions.buffer.early_probes import asks_early, deferred_probes, early_probes
 from crescando.transactions.buffer.layout import FEW, TableLayout, Values, projector
 from crescando.transactions.buffer.overlay import Mark, Overlay, RowChange
 from crescando.transactions.buffer.probes import probe_of
@@ -119,6 +120,23 @@ class Enforcement:
         checks_skipped_rows: bool,
     ) -> Steps[list[Count]]:
         """Execute statements, each with its cascades, and verify them together; undo all if that fails."""
+        steps = self._write(overlay, write, statements, skips_duplicates, checks_skipped_rows)
+        return self._probing_early(overlay, statements, steps) if asks_early(overlay) else steps
+
+    def _probing_early(
+        self, overlay: Overlay, statements: Sequence[Sequence[Request]], steps: Steps[T]
+    ) -> Steps[T]:
+        with early_probes(self._tables, overlay, [each for writes in statements for each in writes]):
+            return (yield from steps)
+
+    def _write(
+        self,
+        overlay: Overlay,
+        write: Write,
+        statements: Sequence[Sequence[Request]],
+        skips_duplicates: bool,
+        checks_skipped_rows: bool,
+    ) -> Steps[list[Count]]:
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
         deferred = self.deferred.mark()
         if self._tables.catalog().get(schema.name) != schema:
@@ -165,7 +183,8 @@ class Enforcement:
 
     def verify_deferred(self) -> Steps[None]:
         """Verify the constraints that wait for the commit."""
-        return self.switch(None, False)
+        with deferred_probes(self._tables):
+            yield from self.switch(None, False)
 
     def switch(self, names: Collection[ConstraintName] | None, is_deferred: bool | None) -> Steps[None]:
         """Execute SET CONSTRAINTS, where None means all. It has no effect if a verification fails."""

@@ -230,6 +230,17 @@ class TableLayout:
                 lists[index] = [key_constant(column.type, number_of(parameter.type, x)) for x in lists[index]]
         return [key for key in dict.fromkeys(map(hashable, product(*lists))) if None not in key], rest
 
+    def equal_values(self, request: Request) -> dict[int, Any]:
+        """Return, by index, the values that a request's predicate requires of some columns."""
+        equal, pending = {}, [request.shape.where]
+        while pending:
+            match pending.pop():
+                case Apply(op="and", args=args):
+                    pending += args
+                case Apply(op="=", args=(ColumnRef() as left, Parameter() as x)) if _is_key_value(left, x):
+                    equal[self.indices[left.column]] = request.parameters[x.index]
+        return equal
+
     def _split(self, where: Term | None) -> tuple[list[Parameter], Term | None]:
         """Split a predicate into one parameter per key column (none unless all have one) and the rest."""
         constants: dict[Term, Parameter] = {}

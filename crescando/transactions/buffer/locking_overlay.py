@@ -345,6 +345,10 @@ class LockingOverlay(KeyedOverlay):
 
     def _locked_rows(self, request: Request, strength: LockStrength) -> Steps[tuple[Term | None, LocalRows]]:
         keys, where = self.layout.named_keys(request)
+        if keys is None and (probed := self._probed_keys(request, strength)) is not None:
+            self._is_replayable = False
+            yield from self.claim(probed, strength)
+            return where, (dict(self._current(probed)) | self._rows).items()
         if keys is None:
             return request.shape.where, (yield from self._found(request, strength))
         if self.locker.is_central(self.layout.shared_id):  # Otherwise each row would count as contended.
@@ -355,6 +359,22 @@ class LockingOverlay(KeyedOverlay):
             claimed = yield from self._worth_waiting_for(keys, where, request.parameters)
             yield from self.claim(claimed, strength)
         return where, self._current(claimed)
+
+    def _probed_keys(self, request: Request, strength: LockStrength) -> list[Values] | None:
+        """Return the keys of the stored rows that a predicate can match, if it holds them and their values.
+
+        That is the case for the update of ON CONFLICT, which then needs no search.
+        """
+        layout = self.layout
+        equal = layout.equal_values(request) if self.has_probes else {}
+        for indices in map(layout.indices_of, layout.unique_keys):
+            if equal.keys() >= set(indices):
+                found = self.found.get(Lookup.probing(layout, indices), {})
+                rows = found.get(hashable(map(equal.get, indices)), ())
+                keys = [hashable(row[len(indices) :]) for row in rows]
+                if keys and all(self.locker.held.get(name, -1) >= strength for name in self._names(keys)):
+                    return keys
+        return None
 
     def _lacks_any(self, claimed: Iterable[Values]) -> bool:
         return any(row is None for _, row in self._current(claimed))

@@ -9,8 +9,8 @@ those that the transaction wrote and, in a table without a key, also those that 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from itertools import count, groupby
 from operator import itemgetter
 from typing import Any
@@ -106,6 +106,8 @@ class Overlay:
     is_partial = False
     _truncation: Request | None = None
     """The latest delete of `truncate`, which must not be restricted to the rows that it has found."""
+    _early: RecordedRead | None = None
+    """The read of `fetching_early`."""
 
     def __init__(self, layout: TableLayout, reads: ReadSet, locker: Locker | None = None) -> None:
         self.layout, self.reads, self.locker = layout, reads, locker
@@ -144,7 +146,7 @@ class Overlay:
     @property
     def has_probes(self) -> bool:
         """Whether a constraint has looked up values in the table."""
-        return bool(self.probes)
+        return any(each.is_used for each in self.probes.values())
 
     @property
     def supplied_keys(self) -> Mapping[int, int]:
@@ -312,12 +314,24 @@ class Overlay:
         """Reduce the number of reads that the commit must check."""
         yield from ()
 
+    @contextmanager
+    def fetching_early(self, update: Request) -> Iterator[None]:
+        """Start the read that an update will need within a ``with`` block."""
+        if self.layout.key_indices and not self._is_local(update) and not self._split_local()[0]:
+            self._early = self.reads.start(_capped(self.layout.read(update.shape.where, update.parameters)))
+        try:
+            yield
+        finally:
+            self._early = None
+
     def _fetch_stored(
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
         request = exclude(self.layout.read(where, parameters), skipped)
-        capped = replace(request, shape=with_options(request.shape, is_capped=True))
+        capped, early, self._early = _capped(request), self._early, None
         try:
+            if early and early.request.parameters is parameters and early.request.shape == capped.shape:
+                return self._rows_of((yield from self.reads.finish(early)))
             return self._rows_of((yield from self.reads.run(capped, is_cached=True)))
         except LargeResultError:
             pass
@@ -664,7 +678,11 @@ class KeyedOverlay(Overlay):
                 keys += [key for key, _ in rows]
             elif not _reads_several(request, named := layout.named_keys(request)[0] or ()):
                 keys += named
-        lookups, version = self._lookups, layout.schema.version
+        self.start_lookups(keys)
+
+    def start_lookups(self, keys: Iterable[Values]) -> list[Values]:
+        """Start looking up those of some keys that are unknown, and return them."""
+        layout, lookups, version = self.layout, self._lookups, self.layout.schema.version
         keys = [
             key
             for key in dict.fromkeys(keys)
@@ -673,9 +691,15 @@ class KeyedOverlay(Overlay):
         ]
         if len(keys) > FEW:
             self._lookups.update(dict.fromkeys(keys, self._start_lookup(keys)))
-            return
+        else:
+            for key in keys:
+                self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+        return keys
+
+    def discard_lookups(self, keys: Iterable[Values]) -> None:
+        """Undo `start_lookups`, so that no later statement uses their outdated results."""
         for key in keys:
-            self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+            del self._lookups[key]
 
     def _is_changed(self, key: Values) -> bool:
         return key in self._rows and not are_same(self._rows[key], self._base.get(key))
@@ -959,6 +983,10 @@ class KeylessOverlay(Overlay):
 def has_update(requests: Iterable[Request]) -> bool:
     """Return whether the writes of an ON CONFLICT statement are those of DO UPDATE."""
     return any(each.shape.kind is Kind.UPDATE for each in requests)
+
+
+def _capped(read: Request) -> Request:
+    return replace(read, shape=with_options(read.shape, is_capped=True))
 
 
 def _reads_several(request: Request, keys: Sequence[Values]) -> bool:

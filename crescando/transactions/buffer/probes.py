@@ -26,6 +26,8 @@ from crescando.transactions.buffer.reads import RecordedRead
 class Probe:
     """The rows of one overlay by their values of the key `names`. Each stored value is read once."""
 
+    is_used = False
+
     def __init__(self, overlay: Overlay, names: Key) -> None:
         layout = overlay.layout
         self._overlay, self._names, self._indices = overlay, names, layout.parts_of(names)
@@ -99,9 +101,10 @@ class Probe:
         self._finished = current._finished
 
 
-def probe_of(overlay: Overlay, names: Key) -> Probe:
-    """Return the transaction's probe of some columns."""
+def probe_of(overlay: Overlay, names: Key, *, is_early: bool = False) -> Probe:
+    """Return the transaction's probe of some columns. If it `is_early`, no constraint may come to use it."""
     probe: Probe | None = overlay.probes.get(names) or overlay.probe(names)
     if probe is None:
         probe = overlay.probes[names] = Probe(overlay, names)
+    probe.is_used |= not is_early
     return probe

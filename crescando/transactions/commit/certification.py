@@ -153,9 +153,14 @@ def resend(
     unexplained: Sequence[TableSchema] = ()
     tables: Sequence[TableSchema] = ()
     asks_holders = False
+    used = {each.shape.table for each in request.steps}
+    cached = (each for each in backend.catalog().values() if each.id in used and each.id not in held)
+    must_refresh = not held or any(each.locked_by for each in cached)
     while True:
         sender.check_running()
-        yield backend.refresh_catalog()
+        if must_refresh:
+            yield backend.refresh_catalog()
+        must_refresh = True
         if locker is not None and locker.error is not None:
             raise locker.error
         earlier, tables = tables, current_tables(sender, request.steps)

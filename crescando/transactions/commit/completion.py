@@ -88,10 +88,18 @@ def _commit_forks(work: Workspace, ending: Ending) -> Steps[int]:
         table = draft.catalog.stored[fork.origin]
         writes += layout_of(work.home, fork).noop_write(), fork_write(table, fork.id)  # The fork must exist.
     request = commit_request(reads, writes, locker.listed() if locker else (), work.backend.request_bytes_max)
-    steps = resend(sender, request, overlays, ending.mark_sent, locker, held=draft.fenced_ids())
+    # Only another session's table, or its load, can make the commit wait and then need the forks again.
+    is_final = all(x.shape.table in draft.catalog.stored and not x.shape.columns for x in request.steps)
+    releases = []
+
+    def on_sent() -> None:
+        ending.mark_sent()
+        if is_final:
+            releases.append(draft.close())
+
+    steps = resend(sender, request, overlays, on_sent, locker, held=draft.fenced_ids())
     position = yield from ending.claiming(steps)
-    if (released := draft.close()) is not None:
-        yield released  # The session's next statement must not meet the fences.
+    yield from filter(None, [*releases, draft.close()])  # The next statement must not meet the fences.
     return position
 
 

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
-from typing import TypeVar
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 from msgspec.structs import replace
@@ -27,6 +27,7 @@ from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import Locked, interruptibly, table_of
 from crescando.client.execution.preparation import can_fork
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, completion_steps, result_steps, wait
 from crescando.errors import (
     OUTDATED,
@@ -56,6 +57,7 @@ from crescando.transactions.drafts.catalog import (
     storage_for,
 )
 from crescando.transactions.drafts.deferred import DeferredTables, can_defer
+from crescando.transactions.drafts.pipeline import Pipeline
 from crescando.transactions.drafts.rows import BufferedRows
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.sender import Sender
@@ -99,6 +101,9 @@ class Draft:
         self.empty_tables: set[int] = set()
         self.unfenced: dict[int, TableSchema] = {}
         self._deferred = DeferredTables(self._backend, self._owner)
+        self._fork_storage: dict[int, int] = {}
+        """By table, the hidden table that `share` has created for its next fork."""
+        self.pipeline = Pipeline(self._await_sent)
         self._was_deferrable = False
         """Whether `can_defer` held for the latest new entry. A single table needs no reserved ids."""
         self._process = self._backend.process
@@ -182,10 +187,16 @@ class Draft:
 
     def _create_like(self, copy: TableSchema, original: TableSchema) -> int:
         """Create the storage of a copy or a fork on the nodes of its original, and return its id."""
-        return self._create(storage_for(copy, serving_name(self._home.nonce().hex(), original)))
+        return self._create(self._storage_like(copy, original))
+
+    def _storage_like(self, copy: TableSchema, original: TableSchema) -> TableSchema:
+        return storage_for(copy, serving_name(self._home.nonce().hex(), original))
 
     def _create(self, hidden: TableSchema, *, reserves_ids: bool = False) -> int:
         self._stage(tables=[hidden], reserves_ids=reserves_ids)
+        return self._id_of(hidden)
+
+    def _id_of(self, hidden: TableSchema) -> int:
         return next(key for key, each in reversed(self.catalog.stored.items()) if each.name == hidden.name)
 
     def _update(self, changes: Definitions) -> None:
@@ -265,17 +276,51 @@ class Draft:
             return all(each is not None and each.origin in fenced for each in others)
         return not are_temporary(each.layout.schema for each in self.rows.overlays.values() if each.log)
 
-    def set_fences(self, fences: Mapping[int, Fence], locks: Sequence[TableSchema] = ()) -> None:
-        """Change the fences of tables, but not their forks. It holds them all, apart from the new `locks`."""
+    def share(self, table: TableSchema, fence: Fence, *, with_fork: bool) -> None:
+        """Lock a table with a fence. The storage for a fork is dropped unless the statement uses it."""
+        hidden = [self._storage_like(table, table)] if with_fork else []
+        self._stage(locks=[table], tables=hidden, fences={table.id: fence})
+        self._fork_storage.update((table.id, self._id_of(each)) for each in hidden)
+        self.unfenced[table.id] = table
+        self._update(Definitions({table.id: table}))
+
+    def set_fences(self, fences: Mapping[int, Fence]) -> None:
+        """Change the fences of held tables, but not their forks."""
         changed = {}
         for key, fence in fences.items():
-            old = self.catalog.stored[key].fence if key in self.catalog.stored else None
+            old = self.catalog.stored[key].fence
             if (new := replace(fence, forks=old.forks if old else ())) != old:
                 changed[key] = new
         if changed:
-            self._stage(locks=locks, fences=changed)
-            self.unfenced.update((each.id, each) for each in locks)
-            self._update(Definitions({each.id: each for each in locks}))
+            self._send_fences(changed)
+
+    def _send_fences(self, fences: Mapping[int, Fence]) -> None:
+        """Replace fences in the `pipeline`. Only the draft changes these tables, so it knows the result."""
+        stored, sent = self.catalog.stored, Future[None]()
+        with self._mutex:
+            self.check_open()
+            staged = self._backend.stage(self._owner, fences=tuple(fences.items()), sent=sent)
+        with self._uninterrupted():
+            for key, fence in fences.items():
+                old = stored[key]
+                stored[key] = replace(old, fence=fence, pending=(), version=old.version + 1)
+                self.rows.record_version(old, stored[key])
+            self._wait(completion_steps(sent))  # An operation could otherwise overtake it.
+        self.pipeline.add(staged)
+        self._update(Definitions())
+
+    def _await_sent(self, requests: Sequence[Future[Any] | Pending]) -> None:
+        """Wait for the requests of the `pipeline`. Later ones rely on them, so a failure is fatal."""
+        with self._uninterrupted():
+            for each in requests:
+                self._wait(completion_steps(each))
+                if is_contention(each.exception()):
+                    raise _lost()
+                if isinstance(each, Pending):
+                    position_of(each)
+                else:
+                    each.result()
+        self.check()
 
     def release_unused(self, needed: Container[int]) -> None:
         """Drop the unused forks, and unlock the fenced tables that have none and are not `needed`."""
@@ -317,6 +362,10 @@ class Draft:
             self.settle(name)
             raise RefusedError(OUTDATED)
 
+    def is_empty(self, table: TableSchema) -> bool:
+        """See `PrivateTables.is_empty`."""
+        return table.id in self.empty_tables and not self.rows.is_written(table.name)
+
     def loads_in_place(self, table: TableSchema) -> bool:
         """Return whether `before_load` would copy no table."""
         parents = (each.table for each in table.enforced if isinstance(each, ForeignKey))
@@ -355,6 +404,8 @@ class Draft:
         self._is_copying = True
         try:
             copy = self._forked(table) or self._copied(table)
+            if self.rows.is_written(name):
+                self.pipeline.drain()
             if name in overlays:
                 self._wait(self.rows.flush(name, copy))
         finally:
@@ -367,18 +418,24 @@ class Draft:
         is_shared = table.shared_id in self.fenced_ids()
         if not (is_shared or self._wait(can_fork(self._backend, [table.id]))):
             return None
-        stored = self.catalog.stored[self._create_like(table, table)]
+        stored = self.catalog.stored.get(self._fork_storage.pop(table.id, NEW))
+        if stored is None:
+            stored = self.catalog.stored[self._create_like(table, table)]
         self._bypass_snapshot([stored.id])
+        filling = guarded_write((), [fork_write(stored, table.id)])
         if is_shared:  # Other sessions must write it too from the position at which it is filled.
             fence = self.catalog.stored[table.shared_id].fence
             assert fence is not None
-            self._stage(fences={table.shared_id: replace(fence, forks=(*fence.forks, stored.id))})
-        (sent,) = self._sender.send([guarded_write((), [fork_write(stored, table.id)])])
+            with self.pipeline.running():
+                self._send_fences({table.shared_id: replace(fence, forks=(*fence.forks, stored.id))})
+                self.pipeline.add(*self._sender.send([filling]))
+            return replace(on_copy(table, stored), origin=table.shared_id)
+        (sent,) = self._sender.send([filling])
         self._wait(completion_steps(sent))
-        if isinstance(sent.exception(), StatementError) and not is_shared:
+        if isinstance(sent.exception(), StatementError):
             return None  # The table has another layout in storage than in the private catalog.
         position_of(sent)
-        return replace(on_copy(table, stored), origin=table.shared_id if is_shared else table.origin)
+        return replace(on_copy(table, stored), origin=table.origin)
 
     def _copied(self, table: TableSchema) -> TableSchema:
         change = self._schema_change(table.name)
@@ -485,6 +542,7 @@ class Draft:
         reserves_ids: bool = False,
         fences: Mapping[int, Fence | None] | None = None,
     ) -> None:
+        self.pipeline.drain()
         fenced = [self.catalog.stored[key] for key in self.fenced_ids() if key not in released]
         self._bypass_snapshot(each.id for each in locks)
         with self._mutex:

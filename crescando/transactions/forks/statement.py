@@ -220,6 +220,10 @@ class ForkedChange(LargeChange):
     def require_stored(self, name: str) -> None:
         """Do nothing: fenced tables have no buffered writes."""
 
+    def is_empty(self, table: TableSchema) -> bool:
+        """See `PrivateTables.is_empty`."""
+        return False
+
     # Deferred constraints.
 
     def defers(self, table: TableSchema, key: ForeignKey | Unique, *, is_gained: bool = True) -> bool:
@@ -258,10 +262,10 @@ class ForkedChange(LargeChange):
         self.forks.is_writing = True
         self.check()
 
-    def submit(self, request: Request) -> Pending:
+    def submit(self, request: Request, on_sent: Callable[[], None] | None = None) -> Pending:
         """See `SchemaChange.submit`."""
         self.mark_sent()
-        sent = super().submit(request)
+        sent = super().submit(request, on_sent)
         self.forks.is_writing = self._is_submitted = may_have_applied(sent.exception())
         return sent
 

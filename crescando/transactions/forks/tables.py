@@ -7,7 +7,7 @@ Invariants:
 - The commit cannot validate a read of a fork that has changed since. Before a fork changes, such reads are
   therefore validated, and added to the fence.
 - While a statement writes, the fence covers all rows that it may write. Its claims are kept before the fence
-  narrows again, so `has_written` is exact for every version of the table.
+  narrows again, or else `has_written` waits for them, so it is exact for every version of the table.
 """
 
 from __future__ import annotations
@@ -66,6 +66,8 @@ class ForkedTables:
         self._lasting: dict[int, Fence] = {}
         self._passing: dict[int, Fence] = {}
         """The fences of the current statement."""
+        self._lifted: dict[int, Fence] = {}
+        """Those that `narrow_behind_write` has lifted, until the statement ends."""
         self._reserved: dict[int, dict[int, Fence]] = {}
         """By table and by fork, the parts of `Fence.reserved`."""
         self._selections: dict[int, list[KeyTest]] = {}
@@ -102,7 +104,10 @@ class ForkedTables:
     # Fences.
 
     def hold(self, name: str, mode: LockMode) -> TableSchema:
-        """Lock a table in the catalog; a shared one with a fence that protects nothing yet."""
+        """Lock a table in the catalog; a shared one with a fence that protects nothing yet.
+
+        If the statement is going to write it, the same message creates the storage of its fork.
+        """
         work, draft = self._work, self.draft
         while (table := self.table(name)).shared_id not in draft.catalog.stored:
             try:
@@ -113,7 +118,7 @@ class ForkedTables:
                 else:
                     self.leave_snapshot()
                     interruptibly(work.await_table(table, mode))
-                    draft.set_fences({table.id: NOTHING}, [table])
+                    draft.share(table, NOTHING, with_fork=mode is LockMode.ROW_EXCLUSIVE)
                     self._begin_sharing(draft.catalog.stored[table.id])
             except (RefusedError, SchemaChanged) as error:
                 if isinstance(error, RefusedError) and not is_contention(error):
@@ -174,6 +179,16 @@ class ForkedTables:
         self._passing = {}
         self._set_fences()
 
+    def narrow_behind_write(self) -> None:
+        """Like `narrow`, directly after the statement has sent its only write."""
+        self._lifted = self._passing
+        self.narrow()
+
+    def widen(self) -> None:
+        """Undo `narrow_behind_write`, because the write must be repeated."""
+        self._passing = dict(self._lifted)
+        self._set_fences()
+
     def _extend(self, fences: Mapping[str, Fence], known: dict[int, Fence]) -> None:
         for name, fence in fences.items():
             if (key := self.table(name).shared_id) in self.draft.fenced_ids():
@@ -194,6 +209,8 @@ class ForkedTables:
 
     def has_written(self, table: int, names: Sequence[Name]) -> Steps[bool]:
         """See `FenceHolder.has_written`."""
+        if self._lifted:
+            yield from self.await_statement()
         keys = [name[2] for name in names]
         is_selected = any(test(keys) for test in self._selections.get(table, ()))
         return is_selected or (yield from self.locks.has_written(table, names))
@@ -283,7 +300,7 @@ class ForkedTables:
 
     def end_statement(self) -> None:
         """Release what only the statement has needed, or what a rollback has undone."""
-        draft = self.draft
+        draft, self._lifted = self.draft, {}
         if draft.is_closed or draft.error is not None:
             return
         self._passing = {}

@@ -22,6 +22,7 @@ from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.atomic.infallible import may_reject
 from crescando.transactions.atomic.update_guards import UpdateGuard, satisfies_checks
+from crescando.transactions.buffer import growth
 from crescando.transactions.buffer.layout import coalesced, layout_of
 from crescando.transactions.commit.certification import position_of
 from crescando.transactions.commit.fences import everything
@@ -34,11 +35,11 @@ from crescando.types import FULL_RING, Position
 
 
 def write_large(
-    change: ForkedChange, parts: Sequence[Sequence[Request]], *, skips_duplicates: bool
+    change: ForkedChange, parts: Sequence[Sequence[Request]], *, skips_duplicates: bool, is_brief: bool
 ) -> list[WriteOutcome]:
     """Execute one update or delete, or inserts; return the outcome of each part.
 
-    Raises `UnmergeableError` if the statement must be buffered.
+    For `is_brief`, see `write_paths`. Raises `UnmergeableError` if the statement must be buffered.
     """
     write = parts[0][0]
     assert write.schema is not None
@@ -50,13 +51,14 @@ def write_large(
             return [whole, *(WriteOutcome(whole.position, ()) for _ in parts[1:])]
         return [WriteOutcome(whole.position, (Count(FULL_RING, count_rows([each]), 0),)) for each in parts]
     if not (write.shape.returning or layout_of(change.session, write.schema).changes_keys(write.shape)):
-        return [_in_storage(change, write)]
+        with change.forks.draft.pipeline.running():
+            return [_in_storage(change, write, is_brief=is_brief)]
     # A buffered delete needs no room for staged rows.
     with declining(MemoryFullError) if write.shape.kind is Kind.DELETE else nullcontext():
         return [merge_request(change, write)]
 
 
-def _in_storage(change: ForkedChange, write: Request) -> WriteOutcome:
+def _in_storage(change: ForkedChange, write: Request, *, is_brief: bool) -> WriteOutcome:
     """Execute a write that depends only on each row's own values."""
     assert write.schema is not None
     (fork,) = change.forked([write.schema])
@@ -65,12 +67,16 @@ def _in_storage(change: ForkedChange, write: Request) -> WriteOutcome:
     can_fail = may_reject(change.session, write) or not satisfies_checks(layout, write)
     guard = UpdateGuard(layout, write) if can_fail else None
     commit = guarded_write([] if guard is None else [guard.guard], [write])
+    is_prepared = not is_brief or growth.may_lengthen(change.session, write)
     with closing(Preparation(change.dispatcher)) as preparation:
         while True:
-            change.wait(preparation.steps([write], commit, None, change.check))
-            sent = change.submit(commit)
+            if is_prepared:
+                change.forks.draft.pipeline.drain()  # A preparation bypasses the log.
+                change.wait(preparation.steps([write], commit, None, change.check))
+            sent = change.submit(commit, on_sent=change.forks.narrow_behind_write)
             if guard is None or not isinstance(sent.exception(), ConflictError):
                 break
+            change.forks.widen()
             change.wait(guard.raise_cause(change.dispatcher))
     return WriteOutcome(position_of(sent), sent.result().counts)
 

@@ -17,12 +17,15 @@ from crescando.transactions.buffer.anticipation import Anticipation
 from tests.scale import scaled
 
 SCHEMA = """
-    DROP TABLE IF EXISTS trail, tokens, items, owners;
+    DROP TABLE IF EXISTS links, trail, tokens, items, owners;
     CREATE TABLE owners (id int PRIMARY KEY, n int);
     CREATE TABLE items (id serial PRIMARY KEY, code int UNIQUE, owner int REFERENCES owners,
         n int CHECK (n < 90));
     CREATE TABLE tokens (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), n int);
     CREATE TABLE trail (owner int REFERENCES owners ON DELETE CASCADE);
+    CREATE TABLE links (id int PRIMARY KEY, owner int REFERENCES owners DEFERRABLE INITIALLY DEFERRED,
+        other int REFERENCES owners DEFERRABLE INITIALLY DEFERRED,
+        item int REFERENCES items DEFERRABLE INITIALLY DEFERRED);
     INSERT INTO owners SELECT n, 0 FROM generate_series(0, 19) AS s (n)
 """
 STATE = (
@@ -30,6 +33,7 @@ STATE = (
     "SELECT * FROM items ORDER BY id",
     "SELECT count(DISTINCT id), sum(n) FROM tokens",
     "SELECT * FROM trail ORDER BY owner",
+    "SELECT * FROM links ORDER BY id",
     "SELECT last_value, is_called FROM items_id_seq",
 )
 OWNER, CODE, SMALL = range(21), range(400), range(92)
@@ -48,10 +52,18 @@ WRITES = [
         SMALL,
     ),
     ("INSERT INTO owners VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET n = owners.n + 1", range(30)),
+    (
+        "INSERT INTO items (code, n) VALUES ($1, 1) ON CONFLICT (code) "
+        "DO UPDATE SET code = items.code + $2, n = items.n + 1 WHERE items.n < 3 RETURNING id, n",
+        range(12),
+        range(2),
+    ),
+    ("UPDATE items SET n = $2 WHERE code = $1 RETURNING id", range(12), SMALL),
+    ("INSERT INTO links VALUES ($1, $2, $3, nullif($4, 0))", CODE, OWNER, OWNER, range(3)),
     ("INSERT INTO owners VALUES ($1, 2)", range(18, 200)),
     ("INSERT INTO tokens (n) VALUES ($1) RETURNING n", SMALL),
     ("INSERT INTO trail VALUES ($1)", OWNER),
-    ("UPDATE owners SET n = n + 100 / $2 WHERE id = $1 RETURNING n", range(25), range(30)),
+    ("UPDATE owners SET n = n + 100 / ($2 + id - id) WHERE id = $1 RETURNING n", range(25), range(30)),
     ("UPDATE items SET code = $2 WHERE id = $1 AND owner > 3", SMALL, CODE),
     ("DELETE FROM items WHERE id = $1 RETURNING code", SMALL),
     ("DELETE FROM owners WHERE id = $1", range(18, 60)),
@@ -88,7 +100,9 @@ def random_pipeline(rng):
         statements += [(text, *map(rng.choice, domains)) for _ in range(rng.choice([1, 2, 3, 6, 20]))]
     if rng.random() < 0.3:
         rng.shuffle(statements)
-    match rng.randrange(3):
+    # A single statement commits by itself, and so reports a deferred error in place of its command tag.
+    is_single_link = len(statements) == 1 and "links" in statements[0][0]
+    match rng.randrange(is_single_link, 3):
         case 0:
             return [*statements, SYNC]
         case 1:
@@ -115,7 +129,7 @@ def run_pipeline(connection, statements):
             raw.pipeline_sync()
         else:
             raw.send_query_params(text.encode(), [b"%d" % each for each in values], [23] * len(values))
-    for _ in statements:
+    for statement in statements:
         result = next_result(raw)
         rows = [[result.get_value(x, y) for y in range(result.nfields)] for x in range(result.ntuples)]
         outcomes.append(
@@ -123,6 +137,8 @@ def run_pipeline(connection, statements):
         )
         if result.status != ExecStatus.PIPELINE_SYNC:
             assert next_result(raw) is None
+            if statement == SYNC:  # A deferred constraint has failed.
+                assert next_result(raw).status == ExecStatus.PIPELINE_SYNC
     raw.exit_pipeline_mode()
     return outcomes
 
@@ -246,3 +262,29 @@ def test_concurrent_pipelines_of_two_servers_share_a_counter(servers):
         assert own.execute("SELECT count(DISTINCT id), count(DISTINCT code) FROM items").fetchall() == [
             (800, 800)
         ]
+
+
+@pytest.mark.parametrize("is_local", [True, False], ids=["same server", "other server"])
+def test_upsert_sees_a_write_between_its_lookup_and_its_lock(servers, monkeypatch, is_local):
+    """It finds the row by a unique value, and reads it before it knows which key to lock."""
+    found_rows, pool = Anticipation._found_rows, ThreadPoolExecutor(1)
+    lock, has_written = Anticipation._lock, []
+
+    def lock_after_write(self, wanted):
+        if has_written == [False]:
+            has_written[0] = True
+            yield pool.submit(other.execute, "UPDATE items SET n = n + 10 WHERE id = 1")
+        return (yield from lock(self, wanted))
+
+    def note(self, needs):
+        has_written.extend([] if has_written else [False])
+        return found_rows(self, needs)
+
+    with pool, connect(servers[0]) as ours, connect(servers[not is_local]) as other:
+        ours.execute(SCHEMA)
+        ours.execute("INSERT INTO items (id, code, n) VALUES (1, 7, 0)")
+        monkeypatch.setattr(Anticipation, "_found_rows", note)
+        monkeypatch.setattr(Anticipation, "_lock", lock_after_write)
+        with ours.transaction():
+            upsert = "INSERT INTO items (code) VALUES (7) ON CONFLICT (code) DO UPDATE SET n = items.n + 1"
+            assert ours.execute(upsert + " RETURNING n").fetchall() == [(11,)]

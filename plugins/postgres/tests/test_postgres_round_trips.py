@@ -7,6 +7,7 @@ import asyncio
 from contextlib import ExitStack
 from itertools import count
 
+import asyncpg
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
@@ -22,12 +23,21 @@ SCHEMA = """
     CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, visits int);
     CREATE TABLE orders (id serial PRIMARY KEY, code int UNIQUE, buyer int REFERENCES users);
     CREATE TABLE tokens (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), n int);
+    CREATE TABLE posts (id int PRIMARY KEY, author int REFERENCES users DEFERRABLE INITIALLY DEFERRED,
+        account int REFERENCES accounts DEFERRABLE INITIALLY DEFERRED);
+    CREATE TABLE prices (id int PRIMARY KEY, cents int);
+    INSERT INTO prices SELECT n, 0 FROM generate_series(1, 100000) AS s (n);
     INSERT INTO accounts SELECT n, 0 FROM generate_series(1, 2000) AS s (n);
     INSERT INTO users SELECT n, 'user' || n, 0 FROM generate_series(1, 100) AS s (n)
 """
 NUMBERS = count(10_000, 2000)
 ORDER = "INSERT INTO orders (code, buyer) VALUES"
 UPSERT = "INSERT INTO users VALUES ({n}, 'user7', 1) ON CONFLICT (email) DO UPDATE SET visits = 2"
+MIGRATION = (
+    "BEGIN; CREATE TABLE p{n} (id serial PRIMARY KEY); CREATE TABLE c{n} (id serial PRIMARY KEY, p int); "
+    "ALTER TABLE c{n} ADD FOREIGN KEY (p) REFERENCES p{n}; CREATE INDEX i{n} ON c{n} (p); "
+    "INSERT INTO accounts VALUES ({n}, 0); COMMIT"
+)
 
 
 class Gate:
@@ -54,7 +64,8 @@ class Gate:
 
 
 @pytest.fixture(scope="module")
-def conninfo(tmp_path_factory):
+def served(tmp_path_factory):
+    """A Python client, and the address of a server, that both reach one store over TLS."""
     folder = tmp_path_factory.mktemp("certs")
     Authority.create(folder).issue("client/app")
     with ExitStack() as stack:
@@ -62,7 +73,12 @@ def conninfo(tmp_path_factory):
         server = stack.enter_context(ServerThread(stack.enter_context(crescando.connect(url, tls=folder))))
         with psycopg.connect(server.conninfo, autocommit=True) as connection:
             connection.execute(SCHEMA)
-        yield server.conninfo
+        yield stack.enter_context(crescando.connect(url, tls=folder, atomic_statements=True)), server.conninfo
+
+
+@pytest.fixture
+def conninfo(served):
+    return served[1]
 
 
 def fewest_round_trips(monkeypatch, act, limit):
@@ -91,18 +107,26 @@ def fewest_round_trips(monkeypatch, act, limit):
             "UPDATE accounts SET balance = 1 WHERE id = 7; COMMIT",
             2,
         ),
-        (UPSERT, 4),
-        ("CREATE TABLE t{n} (id int PRIMARY KEY)", 3),
-        ("ALTER TABLE tokens ADD COLUMN c{n} int", 3),
+        ("BEGIN; " + ORDER + " ({n}, 7), ({n} + 1, 8) RETURNING id; COMMIT", 2),
+        ("BEGIN; INSERT INTO posts VALUES ({n}, 7, 7); COMMIT", 3),
+        (UPSERT, 2),
+        ("BEGIN; UPDATE prices SET cents = cents + 1 WHERE id <= 20000; COMMIT", 4),
+        ("CREATE TABLE t{n} (id int PRIMARY KEY)", 2),
+        ("ALTER TABLE tokens ADD COLUMN c{n} int", 2),
+        (MIGRATION, 12),
     ],
 )
-def test_statements(conninfo, monkeypatch, script, limit):
-    with psycopg.connect(conninfo, autocommit=True) as connection:
-        assert (
-            0
-            < fewest_round_trips(monkeypatch, lambda n: connection.execute(script.format(n=n)), limit)
-            <= limit
-        )
+@pytest.mark.parametrize("client", ["server", "python"])
+@pytest.mark.real_thresholds
+def test_statements(served, monkeypatch, client, script, limit):
+    with psycopg.connect(served[1], autocommit=True) as connection:
+        execute = connection.execute if client == "server" else served[0].sql
+
+        def act(n):
+            for statement in script.format(n=n).split(";"):
+                execute(statement)
+
+        assert 0 < fewest_round_trips(monkeypatch, act, limit) <= limit
 
 
 @pytest.mark.parametrize(
@@ -113,9 +137,10 @@ def test_statements(conninfo, monkeypatch, script, limit):
         "INSERT INTO tokens (n) VALUES (%s)",
         "UPDATE accounts SET balance = balance + 1 WHERE id = %s",
         ORDER + " (%s, 7) RETURNING id",
+        ORDER + " (%s, 7), (NULL, 8)",
     ],
 )
-@pytest.mark.parametrize(("n_rows", "limit"), [(20, 3), (1000, 6)])
+@pytest.mark.parametrize(("n_rows", "limit"), [(20, 2), (1000, 4)])
 def test_executemany(conninfo, monkeypatch, statement, n_rows, limit):
     with psycopg.connect(conninfo, autocommit=True) as connection:
 
@@ -123,3 +148,20 @@ def test_executemany(conninfo, monkeypatch, statement, n_rows, limit):
             connection.cursor().executemany(statement, [(each,) for each in range(n, n + n_rows)])
 
         assert 0 < fewest_round_trips(monkeypatch, act, limit) <= limit
+
+
+@pytest.mark.parametrize(("n_rows", "limit"), [(20, 2), (1000, 4)])
+def test_executemany_of_asyncpg(conninfo, monkeypatch, n_rows, limit):
+    address = psycopg.conninfo.conninfo_to_dict(conninfo)
+    address["database"] = address.pop("dbname")
+    wanted = {key: address[key] for key in ("host", "port", "user", "password", "database") if key in address}
+    with asyncio.Runner() as runner:
+        connection = runner.run(asyncpg.connect(**wanted))
+
+        def act(n):
+            runner.run(connection.executemany(ORDER + " ($1, 7)", [(each,) for each in range(n, n + n_rows)]))
+
+        try:
+            assert 0 < fewest_round_trips(monkeypatch, act, limit) <= limit
+        finally:
+            runner.run(connection.close())

@@ -6,10 +6,9 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value, concatenate
+from crescando.engine.preparing import SAMPLE_ROWS
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
-
-SAMPLE_ROWS = 2_048
 
 _GOLDEN_RATIO = (5**0.5 - 1) / 2
 

@@ -7,9 +7,12 @@ own.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from crescando.errors import RemoteProtocolError
 from crescando.routing.base import Config
-from crescando.routing.ecast.messages import ConfigRequest
+from crescando.routing.ecast.config_history import ConfigHistory
+from crescando.routing.ecast.messages import ConfigRequest, ConfigState
 from crescando.types import NO_POSITION, ProcessId
 
 REQUEST_INTERVAL_S = 0.1
@@ -39,11 +42,21 @@ class ConfigCache:
         self._config: Config | None = None
         self._needs_refresh = False
         self._requested_s: float | None = None
+        self._history = ConfigHistory()
 
     @property
     def config(self) -> Config | None:
         """The cached Config, or None unless this client is a member of it."""
         return self._config if self._config is not None and self._config.is_member(self.me) else None
+
+    def request(self, *, wants_config: bool = True, after: int = 0) -> ConfigRequest:
+        """Return a request to which the leader can reply with a difference."""
+        return ConfigRequest(wants_config, after=after, known=self._history.latest)
+
+    def completed(self, state: ConfigState) -> ConfigState | None:
+        """Return a reply with its whole Config, or None if the request must be repeated."""
+        config = self._history.restored(state.config, state.base)
+        return None if config is None else replace(state, config=config, base=b"")
 
     def on_reply(self, position: int, encoded: bytes) -> None:
         """Record a router's reply."""
@@ -82,4 +95,4 @@ class ConfigCache:
             return []
         self._requested_s = now_s
         self.wake_at_s = now_s + REQUEST_INTERVAL_S
-        return [(lead, ConfigRequest())]
+        return [(lead, self.request())]

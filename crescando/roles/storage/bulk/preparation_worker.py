@@ -30,17 +30,19 @@ _KINDS: dict[type, str] = {CopyShape: "column change", MergeShape: "merge"}
 
 @dataclass(slots=True)
 class EstimateJob:
-    """A client's request to know whether a write `is_large`."""
+    """A client's request for the `n_rows` that a write matches."""
 
     client: ProcessId
     request: int
     write: Statement
+    n_rows: int = 0
     is_large: bool = False
 
     def run(self, engine: Engine) -> None:
-        """Set `is_large`."""
+        """Set `n_rows` and `is_large`."""
         if can_prepare(engine):
-            self.is_large = engine.use_branches().estimate(self.write) >= preparing.LARGE_ROWS
+            self.n_rows = engine.use_branches().estimate(self.write)
+            self.is_large = self.n_rows >= preparing.LARGE_ROWS
 
 
 class _MemoryGuard:

@@ -204,8 +204,8 @@ class Preparations:
         """Report the results of that cycle."""
         work, self._work = self._work, PreparationWork()
         for job in work.estimates:
-            reply = BranchReply(job.request, "unprepared" if job.is_large else "ready", delivered)
-            self._to_send.append((job.client, reply))
+            state: State = "unprepared" if job.is_large else "ready"
+            self._to_send.append((job.client, BranchReply(job.request, state, delivered, n_rows=job.n_rows)))
         for (_, client), each in self._preparations.items():
             if each.job in work.running and each.job.state != "unprepared":
                 each.is_due, each.is_refused = False, each.job.state != "ready"

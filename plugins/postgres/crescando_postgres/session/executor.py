@@ -13,6 +13,7 @@ from typing import Any
 import crescando
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import TOMBSTONE_ENTRY
+from crescando.client.execution.sql_types import JustFetched
 from crescando.errors import ConstraintError, CrescandoError, TableChangedError
 from crescando.sql.bound import Bound
 from crescando.sql.clock import Clock
@@ -379,6 +380,8 @@ class Executor:
         translated = plan.translated
         source = translated.source
         used = self.guard.approve(translated) if self.settings.path.role else translated.used
+        if translated.kind == "ddl" and translated.needs_refresh:  # `_complete` has done that.
+            used = JustFetched(used)
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
             clock = clock._replace(zone=plan.zone)
         if clock.path is not plan.path and translated.kind != "ddl":  # Likewise what its views read.

@@ -5,6 +5,7 @@ The statements still run in turn, so their results and errors are unaffected.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
@@ -19,6 +20,11 @@ from crescando_postgres.session.statements import Plan, Portal
 STATEMENTS_MAX = 1024
 """The statements of one batch. The server serves no other client while it binds them."""
 
+QUIET_S = 0.001
+"""How long the first write waits for further messages of a pipeline that is still arriving."""
+
+_ENDS = frozenset({messages.SYNC, messages.FLUSH, messages.QUERY})
+
 Message = tuple[int, bytes]
 
 
@@ -29,15 +35,30 @@ class Pipeline:
         self._executor, self._received = executor, received
         self._n_announced = 0
         """The announced statements that have not begun."""
+        self._may_wait = True
+        """False if the previous batch has ended for another reason than a lack of messages."""
+
+    async def gather(self, portal: Portal, current: int) -> None:
+        """Let the rest arrive, since drivers send each statement at once. `current` is being handled.
+
+        The client expects no reply before its Sync or Flush.
+        """
+        if self._n_announced or current in _ENDS:
+            return
+        if not (self._may_wait and self._executor.can_anticipate(portal.plan)):
+            return
+        n_seen = -1
+        while n_seen < len(kinds := [kind for kind, _ in self._received()]) and _ENDS.isdisjoint(kinds):
+            n_seen = len(kinds)
+            await asyncio.sleep(QUIET_S)
 
     def before(self, portal: Portal, current: Iterable[Message] = ()) -> None:
         """Note that a portal runs next. The `current` message follows it, and precedes the received ones."""
         if not self._n_announced and portal.result is None and self._executor.can_anticipate(portal.plan):
-            statements = [(portal.plan, portal.parameters)]
+            statements, following = [(portal.plan, portal.parameters)], chain(current, self._received())
             with suppress(PgError):  # The message reports it in its turn.
-                statements.extend(
-                    islice(self._writes_of(chain(current, self._received())), STATEMENTS_MAX - 1)
-                )
+                statements.extend(islice(self._writes_of(following), STATEMENTS_MAX - 1))
+            self._may_wait = next(following, None) is None
             if len(statements) > 1:
                 # The others would meet the same obstacle, so they are not examined again.
                 self._n_announced = self._executor.anticipate(statements) or len(statements)
@@ -45,6 +66,7 @@ class Pipeline:
 
     def end(self) -> None:
         """Withdraw the announcement, after an error or the last message."""
+        self._may_wait = True
         if self._n_announced:
             self._n_announced = 0
             self._executor.anticipate([])

@@ -185,6 +185,7 @@ class Session:
                 return
             if self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
+                await self._pipeline.gather(deferred[0], kind)
                 self._pipeline.before(deferred[0], [(kind, body)])
                 await self._run_portal(*deferred, kind == messages.SYNC)
             if self._activity.step and kind != messages.SYNC and self._copy is None:
@@ -217,6 +218,7 @@ class Session:
                 portal = self._executor.portals.get(name)
                 self._activity.begin(portal.plan.text)
                 if self._can_run_now(name, portal, n_rows):
+                    await self._pipeline.gather(portal, kind)
                     self._pipeline.before(portal)
                     await self._run_portal(portal, n_rows, True)
             elif kind == messages.DESCRIBE:
