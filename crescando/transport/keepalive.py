@@ -22,7 +22,7 @@ logger = get_logger(__name__)
 
 RENEWAL_S = 60.0
 """After credentials change, every connection is replaced or closed within this time, so that it is verified
-again. The first attempt is in the first half."""
+again. The first attempt is in the first third, and one that has not been replaced closes in the last."""
 
 PING_S, SILENT_S = 1.0, 3.0
 """The silence after which a dialler sends a ping, and after which it tries a new connection. A gateway may
@@ -35,8 +35,8 @@ _CHECKS = 3
 class Keepalive:
     """Runs the checks for one socket transport on a timer.
 
-    `links` returns all connections, `ping` sends a keepalive request, `renew` dials a successor or returns
-    False, and `on_reload` is called when new credentials take effect.
+    `links` returns all connections, `ping` sends a keepalive request, `renew` requests a successor, and
+    `on_reload` is called when new credentials take effect.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class Keepalive:
         *,
         links: Callable[[], Collection[SocketLink]],
         ping: Callable[[StreamConnection], object],
-        renew: Callable[[SocketLink], bool],
+        renew: Callable[[SocketLink], None],
         on_reload: Callable[[], object],
     ) -> None:
         self._loop = loop
@@ -105,14 +105,17 @@ class Keepalive:
         self._on_reload()
         for link in self._links():
             left_s = max(0.0, min(RENEWAL_S, link.expires_s - wall_s))
-            link.renews_s, link.expires_s = wall_s + self._rng.uniform(0.0, left_s / 2), wall_s + left_s
+            link.renews_s = wall_s + self._rng.uniform(0.0, left_s / 3)
+            link.expires_s = wall_s + left_s - self._rng.uniform(0.0, left_s / 3)
             if link.certificate is not None and credentials.denial_of(link.certificate):
                 link.expires_s = wall_s
 
     def _check_link(self, link: SocketLink, now_s: float, wall_s: float) -> None:
         """Renew or close an outdated connection. Ping a silent one, then renew it, and finally abort it."""
         connection, silent_s = link.connection, now_s - link.active_s
-        if wall_s >= link.expires_s or (wall_s >= link.renews_s and not self._renew(link)):
+        if link.renews_s <= wall_s < link.expires_s:
+            self._renew(link)
+        if wall_s >= link.expires_s:
             connection.close("certificate expired or credentials changed")
         elif connection.has_received:
             connection.has_received, link.active_s = False, now_s

@@ -29,6 +29,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
@@ -74,6 +75,9 @@ logger = get_logger(__name__)
 _Address = TypeVar("_Address", tuple[str, int], str)
 
 _NO_ENCODING: tuple[Any, bytes] = object(), b""
+
+_RENEW = b"renew"
+"""The body of a ping that asks the dialler for a successor. Release 0.7.0 ignores it."""
 
 
 class SocketTransport(NetworkTransport):
@@ -277,14 +281,13 @@ class SocketTransport(NetworkTransport):
             dial.task = self._loop.create_task(self._dial(pair, dial))
         # Otherwise the peer's dial is in progress, and satisfies this request if it succeeds.
 
-    def _renew(self, link: SocketLink) -> bool:
-        """Dial the successor of a connection, unless that has begun; return False if only the peer can."""
+    def _renew(self, link: SocketLink) -> None:
+        """Dial the successor of a connection unless that has begun, or ask the peer if only it can."""
         assert link.pair is not None
         if link.is_incoming and (link.pair[1].role == CLIENT or self._locate(link.pair[1]) is None):
-            return False
-        if link.channel is not None and link.channel.is_open and link.pair not in self._dials:
+            self._send_control(link.connection, FrameKind.PING, _RENEW)
+        elif link.channel is not None and link.channel.is_open and link.pair not in self._dials:
             self._begin_dial(link.pair)
-        return True
 
     def _link_of(self, pair: Pair) -> SocketLink | None:
         """Return the established connection of two processes."""
@@ -439,7 +442,7 @@ class SocketTransport(NetworkTransport):
     def framed(self, connection: StreamConnection, kind: FrameKind, body: Body) -> None:
         link = self._links[connection]
         if link.channel is not None and kind is not FrameKind.REFUSE:
-            self._on_keepalive(connection, kind)
+            self._on_keepalive(link, kind, body)
             return
         match kind:
             case FrameKind.HELLO if link.is_incoming and link.pair is None:
@@ -457,9 +460,11 @@ class SocketTransport(NetworkTransport):
             case _:
                 raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 
-    def _on_keepalive(self, connection: StreamConnection, kind: FrameKind) -> None:
+    def _on_keepalive(self, link: SocketLink, kind: FrameKind, body: Body) -> None:
         if kind is FrameKind.PING:
-            self._send_control(connection, FrameKind.PONG)
+            self._send_control(link.connection, FrameKind.PONG)
+            if bytes(body) == _RENEW and not link.is_incoming:
+                link.renews_s = min(link.renews_s, time.time())
         elif kind is not FrameKind.PONG:
             raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 

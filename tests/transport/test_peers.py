@@ -502,7 +502,8 @@ def test_a_renewed_certificate_is_used_without_a_restart(
 
     forger.authority.issue("router/r7")
     until(loop, lambda: bool(near.witness.told("closed")) and bool(far.witness.told("closed")))
-    far.dial(router)
+    if len(far.witness.told("opened")) == 1:  # It has expired before its successor was established.
+        far.dial(router)
 
     assert near.transport.certificate_serial != first
     (channel,) = [link for link in far.transport._links.values() if link.channel is not None]

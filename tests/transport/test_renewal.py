@@ -53,6 +53,17 @@ def test_old_connection_serves_until_its_successor_is_established(sites, forger,
     assert far.transport.error_of(ROUTER) is None
 
 
+def test_client_replaces_its_connection_when_the_node_has_a_new_certificate(sites, forger, loop):  # noqa: F811
+    near, far = sites
+    old = link_of(near)
+    forger.authority.issue("router/r1")
+    until(loop, lambda: old.renews_s < old.expires_s)
+    old.renews_s = 0.0
+    until(loop, lambda: len(far.witness.log) == 3)
+    assert events_of(far) == ["opened", "opened", "closed"]
+    assert link_of(far).certificate.serial == near.transport.certificate_serial
+
+
 def test_connection_that_cannot_be_renewed_still_ends(sites, forger, loop, monkeypatch):  # noqa: F811
     monkeypatch.setattr(keepalive, "RENEWAL_S", 0.3)
     _, far = sites
