@@ -148,6 +148,8 @@ class Workspace:
 
         self.blind.clear()
         self.read_point.close()
+        if self.anticipation is not None:
+            self.anticipation.withdraw()
         if self.forks is None:
             self.forks = ForkedTables(self, self.use_draft())
         return self.forks

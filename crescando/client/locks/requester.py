@@ -81,6 +81,8 @@ class Requester(ClientHolder):
     """Called before a request that may have to wait for a holder."""
     requested: set[Name] | None = None
     """If set, it receives every name that is requested, even if that is held already."""
+    spare_tables: set[tuple[int, LockMode]] | None = None
+    """If set, a request removes its table lock from these, which were taken in advance."""
     _is_cancelled = _is_closed = False
     _received: frozenset[Name] = frozenset()
     """The implicit locks that are becoming explicit, which no rollback to a mark releases."""
@@ -334,6 +336,8 @@ class Requester(ClientHolder):
     def try_lock_table(self, table: int, mode: LockMode) -> bool:
         """Lock a table if that needs no wait."""
         if (table, mode) in self.tables:
+            if self.spare_tables:
+                self.spare_tables.discard((table, mode))
             return True
         queues = self._queues
         with self.table.mutex:

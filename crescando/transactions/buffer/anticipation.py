@@ -10,7 +10,9 @@ answered. For example, twenty inserts with an identity key, a unique code and a 
 Invariants:
 
 - A statement receives all its locks in advance or none, and then neither do the later ones.
-- Before a statement waits for a lock, those of the later ones are released. So no new deadlock can occur.
+- Before a statement waits, the locks on rows and tables that only later steps need are released. So no new
+  deadlock can occur.
+- Everything is released before a table is forked, which replaces its overlay.
 - A lock that no statement has used is released when its statement ends, and so is an identity value.
 - A row is looked up after its lock is held, and forgotten with that lock. Only the row that an upsert finds
   by a unique value is read first, and that read is repeated if a holder of its lock can have written since.
@@ -21,7 +23,6 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import product
 from typing import NamedTuple, Protocol
 
@@ -51,6 +52,7 @@ from crescando.transactions.buffer.probes import probe_of
 from crescando.transactions.commit.rounds import Rounds
 from crescando.types import Position
 
+_TableLock = tuple[int, LockMode]
 _Results = dict[Lookup, tuple[Found, Position]]
 
 
@@ -76,6 +78,9 @@ class Work(Tables, Protocol):
     home: Dispatcher
     backend: Backend
     rounds: Rounds
+
+    def redirected(self, request: Request) -> Request:
+        """Return a request for the current fork of its table."""
 
 
 class _Need(NamedTuple):
@@ -108,6 +113,10 @@ class Anticipation:
         self._current: list[_Need] = []
         self._claims: dict[_Counter, Claim] = {}
         self._n_taken = Counter[_Counter]()
+        self._spare_tables: set[_TableLock] = set()
+        """The table locks that it has taken, and that no statement has requested."""
+        self._passed_tables: set[_TableLock] = set()
+        """Those at the beginning of the current statement."""
 
     @property
     def is_active(self) -> bool:
@@ -149,13 +158,30 @@ class Anticipation:
         try:
             yield from steps
         except (StatementError, ReadFailedError, RefusedError, SchemaChanged):
-            self.abandon()
+            try:  # The statement's own request must not receive the values after a pending claim.
+                yield from (each.values for each in self._claims.values())
+            finally:
+                self.abandon()
         except BaseException:
             self.abandon()
             raise
         if self._upcoming:
-            self._locker.before_waiting = partial(self._release_upcoming, 0)
-            self._locker.requested = set()
+            self._locker.before_waiting = self._before_waiting
+            self._locker.requested, self._locker.spare_tables = set(), self._spare_tables
+        else:
+            self.abandon()
+
+    def _before_waiting(self) -> None:
+        requested = self._locker.requested or ()
+        parents = [x for x in self._current if x.strength is LockStrength.KEY_SHARE]
+        self._release([each for each in parents if each.lock.name not in requested], are_judged=False)
+        self._release_upcoming(0)
+        self._release_tables()
+
+    def _release_tables(self) -> None:
+        if spare := list(self._spare_tables):
+            self._spare_tables.clear()
+            self._locker.weaken({}, spare)
 
     def begin_statement(self, work: Work, actual: Announced) -> tuple[Request, bool]:
         """Pass the next statement its locks. Return its request, and whether that has new identity values."""
@@ -163,11 +189,14 @@ class Anticipation:
         announced = statement.announced
         if announced and actual.source is announced.source is not None and actual.inputs == announced.inputs:
             request = announced.request  # A volatile default, such as a random key, is bound once.
-        self._current = self._take_needs(statement)
+        self._current, self._passed_tables = self._take_needs(statement), set(self._spare_tables)
         for each in self._current:
             if each.strength is not LockStrength.KEY_SHARE:
                 each.overlay.hold_tentatively(each.lock)
-        if not statement.counters or _counters_of(request) != statement.counters:
+        if not statement.counters:
+            return request, False
+        if _counters_of(request) != statement.counters:
+            self.withdraw()
             return request, False
         values = {}
         for counter, n in statement.counters.items():
@@ -184,7 +213,16 @@ class Anticipation:
         for overlay in {each.overlay for each in needs}:
             overlay.end_statement(has_failed=has_failed)
         self._release(needs, are_judged=not has_failed)
+        passed, self._passed_tables = self._passed_tables, set()
+        if has_failed:
+            self._spare_tables |= passed
         if has_failed or not self._upcoming:
+            self.abandon()
+
+    def withdraw(self) -> None:
+        """Like `abandon`, and also release what the current statement has not used so far."""
+        if self._current or self._upcoming:
+            self.end_statement(has_failed=False)
             self.abandon()
 
     def abandon(self) -> None:
@@ -192,26 +230,30 @@ class Anticipation:
         self._release_upcoming(0)
         self._upcoming.clear()
         self.settle_claims()
-        self._locker.before_waiting = self._locker.requested = None
+        self._release_tables()
+        self._locker.before_waiting = self._locker.requested = self._locker.spare_tables = None
 
     def _choose(self, work: Work, statements: Sequence[Announced]) -> Steps[None]:
         """Accept the statements up to the first that may have to wait for its table."""
-        suppliers = set[int]()
+        suppliers, users = set[int](), dict[int, _Counter]()
         for each in statements:
             schema, counters = each.request.schema, _counters_of(each.request)
             assert schema is not None
-            if (
-                work.forks is not None
-                or schema.blocks_writes
-                or schema.fence
-                or schema.followed
-                or schema.view
-            ):
+            if schema.blocks_writes or schema.fence or schema.followed or schema.view:
                 return
+            if work.redirected(each.request) is not each.request:
+                return
+            for counter in counters or ():
+                if (sequence := counter.column.sequence_id) >= 0 and users.setdefault(
+                    sequence, counter
+                ) != counter:
+                    return  # Several columns take turns at one sequence.
             if counters and schema.id in suppliers:
                 return  # Its identity values may depend on earlier rows.
-            if not (yield from self._locker.attempt_table(schema.id, LockMode.ROW_EXCLUSIVE)):
-                return
+            if (lock := (schema.id, LockMode.ROW_EXCLUSIVE)) not in self._locker.tables:
+                if not (yield from self._locker.attempt_table(*lock)):
+                    return
+                self._spare_tables.add(lock)
             if counters is None:  # It takes its values itself, so only its other keys are known.
                 self._upcoming.append(_Statement(each, {}))
                 return
@@ -351,17 +393,21 @@ class Anticipation:
                 is_deferred = key.is_deferrable and work.enforcement.deferred.applies_to(
                     layout.schema.name, key
                 )
-                if not is_deferred and (parent := self._parent(work, work.catalog().get(key.table), key)):
-                    values = projector(layout, layout.indices_of(key.columns))(row)
+                values = projector(layout, layout.indices_of(key.columns))(row)
+                if is_deferred or None in values:
+                    continue
+                if parent := self._parent(work, work.catalog().get(key.table), key):
                     yield from self._need(parent, key.references, values, LockStrength.KEY_SHARE)
 
     def _parent(self, work: Work, parent: TableSchema | None, key: ForeignKey) -> Overlay | None:
         """Return the overlay of a table if a foreign key references its primary key, and it is unlocked."""
         if parent is None or parent.declared_key != key.references or parent.locked_by:
             return None
-        return (
-            work.overlay_of(parent) if self._locker.try_lock_table(parent.id, LockMode.LOCKED_ROWS) else None
-        )
+        if (lock := (parent.id, LockMode.LOCKED_ROWS)) not in self._locker.tables:
+            if not self._locker.try_lock_table(*lock):
+                return None
+            self._spare_tables.add(lock)
+        return work.overlay_of(parent)
 
     def _found_rows(self, needs: Sequence[_Need]) -> Iterator[_Need]:
         for each in [each for each in needs if each.finds_rows]:

@@ -13,6 +13,7 @@ from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
 from crescando.certificates import Authority
+from crescando.transactions import write_paths
 from crescando.transactions.buffer.anticipation import Anticipation
 from tests.scale import scaled
 
@@ -288,3 +289,56 @@ def test_upsert_sees_a_write_between_its_lookup_and_its_lock(servers, monkeypatc
         with ours.transaction():
             upsert = "INSERT INTO items (code) VALUES (7) ON CONFLICT (code) DO UPDATE SET n = items.n + 1"
             assert ours.execute(upsert + " RETURNING n").fetchall() == [(11,)]
+
+
+@pytest.mark.real_thresholds
+@pytest.mark.parametrize("first", ["UPDATE owners SET n = 1 WHERE id > 100", "SELECT 1"])
+def test_pipeline_keeps_its_locks_when_its_table_is_forked(servers, monkeypatch, first):
+    """A large write forks it, and so do many buffered ones."""
+    monkeypatch.setattr(write_paths, "BUFFERED_ROWS", 10)
+    with connect(servers[0]) as ours, connect(servers[0]) as other:
+        ours.execute(SCHEMA + "; INSERT INTO owners SELECT n, 0 FROM generate_series(101, 20000) AS s (n)")
+        updates = [("UPDATE owners SET n = 2 WHERE id = $1", n) for n in range(19)]
+        inserts = [("INSERT INTO items (code, owner) VALUES ($1, 19)", n) for n in range(30)]
+        run_pipeline(ours, [("BEGIN",), (first,), *updates, *inserts, SYNC])
+        assert all(is_locked(other, "owners", n) for n in range(20))
+        ours.execute("COMMIT")
+        assert ours.execute("SELECT count(*), max(id) FROM items").fetchone() == (30, 30)
+
+
+@pytest.mark.parametrize("table", ["trail", "owners"])
+def test_pipeline_that_waits_holds_no_later_tables(servers, table):
+    with connect(servers[0]) as ours, connect(servers[0]) as other, ThreadPoolExecutor(1) as pool:
+        ours.execute(SCHEMA + "; INSERT INTO items (id) VALUES (1)")
+        statements = [("UPDATE items SET n = 1 WHERE id = $1", 1), ("INSERT INTO trail VALUES ($1)", 1), SYNC]
+        expected = run_pipeline(ours, statements)
+        with other.transaction():
+            other.execute("UPDATE items SET n = 2 WHERE id = 1")
+            waiting = pool.submit(run_pipeline, ours, statements)
+            assert wait([waiting], 0.3).not_done
+            other.execute(f"LOCK TABLE {table}")
+        assert waiting.result() == expected
+
+
+@pytest.mark.parametrize("values", ["(2, NULL)", "(1, 1) ON CONFLICT DO NOTHING"])
+def test_insert_locks_no_parent_that_it_does_not_check(servers, values):
+    with connect(servers[0]) as ours, connect(servers[0]) as other:
+        ours.execute(SCHEMA + "; INSERT INTO items (id) VALUES (1)")
+        ours.execute(f"BEGIN; INSERT INTO items (id, owner) VALUES {values}")
+        assert other.execute("BEGIN; LOCK TABLE owners IN EXCLUSIVE MODE NOWAIT").statusmessage
+
+
+@pytest.mark.parametrize(
+    ("column", "expected"),
+    [("g int", [1, 2, 3, 4, 5, 6]), ("g int GENERATED ALWAYS AS (100 / (id - 3)) STORED", [1, 2])],
+)
+def test_tables_take_turns_at_one_sequence(servers, column, expected):
+    with connect(servers[0]) as ours:
+        ours.execute("DROP TABLE IF EXISTS a, b; DROP SEQUENCE IF EXISTS s; CREATE SEQUENCE s")
+        for name in "ab":
+            ours.execute(f"CREATE TABLE {name} (id int PRIMARY KEY DEFAULT nextval('s'), n int, {column})")
+        order = "ababab" if len(expected) == 6 else "aaaaaa"
+        inserts = [(f"INSERT INTO {name} (n) VALUES ($1) RETURNING id", 0) for name in order]
+        for number, (text, _) in enumerate(inserts):
+            ours.pgconn.prepare(b"s%d" % number, text.encode(), [23])
+        assert [int(rows[0][0]) for *_, rows in run_pipeline(ours, [*inserts, SYNC]) if rows] == expected
