@@ -375,7 +375,14 @@ class Connection(asyncio.BufferedProtocol):
         )
         try:
             self._session = Session(
-                subsession, output, parameters, login, is_read_only, server.shared, self._received
+                subsession,
+                output,
+                parameters,
+                login,
+                is_read_only,
+                server.shared,
+                self._received,
+                self._can_receive,
             )
         except BaseException:
             subsession.close()
@@ -423,6 +430,10 @@ class Connection(asyncio.BufferedProtocol):
             if n_handled >= _TURN_MESSAGES and monotonic() > turn_ends_at:
                 await asyncio.sleep(0)
                 n_handled, turn_ends_at = 0, monotonic() + _TURN_S
+
+    def _can_receive(self) -> bool:
+        """Return whether further input can arrive before the session has consumed any."""
+        return not (self._is_paused or self._is_at_eof)
 
     def _received(self) -> Iterator[tuple[int, bytes]]:
         """Yield the complete messages that the session has yet to handle, without consuming them."""

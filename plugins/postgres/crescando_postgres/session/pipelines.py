@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
+from time import monotonic
 from typing import Any
 
 from crescando_postgres import messages
@@ -20,8 +21,9 @@ from crescando_postgres.session.statements import Plan, Portal
 STATEMENTS_MAX = 1024
 """The statements of one batch. The server serves no other client while it binds them."""
 
-QUIET_S = 0.001
-"""How long the first write waits for further messages of a pipeline that is still arriving."""
+GATHER_S, POLL_S = 0.05, 0.001
+"""How long a write waits for the rest of its pipeline, and the interval at which it looks. TCP sends only
+about ten packets in its first round trip, and drivers send one for each statement."""
 
 _ENDS = frozenset({messages.SYNC, messages.FLUSH, messages.QUERY})
 
@@ -29,17 +31,23 @@ Message = tuple[int, bytes]
 
 
 class Pipeline:
-    """Announces the writes of one session. `received` yields the complete messages that await their turn."""
+    """Announces the writes of one session.
 
-    def __init__(self, executor: Executor, received: Callable[[], Iterator[Message]]) -> None:
-        self._executor, self._received = executor, received
+    `received` yields the complete messages that await their turn, and `can_receive` returns whether the
+    connection has room for more.
+    """
+
+    def __init__(
+        self, executor: Executor, received: Callable[[], Iterator[Message]], can_receive: Callable[[], bool]
+    ) -> None:
+        self._executor, self._received, self._can_receive = executor, received, can_receive
         self._n_announced = 0
         """The announced statements that have not begun."""
         self._may_wait = True
         """False if the previous batch has ended for another reason than a lack of messages."""
 
     async def gather(self, portal: Portal, current: int) -> None:
-        """Let the rest arrive, since drivers send each statement at once. `current` is being handled.
+        """Let the rest of a pipeline arrive; `current` is the message that is being handled.
 
         The client expects no reply before its Sync or Flush.
         """
@@ -47,10 +55,11 @@ class Pipeline:
             return
         if not (self._may_wait and self._executor.can_anticipate(portal.plan)):
             return
-        n_seen = -1
-        while n_seen < len(kinds := [kind for kind, _ in self._received()]) and _ENDS.isdisjoint(kinds):
-            n_seen = len(kinds)
-            await asyncio.sleep(QUIET_S)
+        end_s = monotonic() + GATHER_S
+        while self._can_receive() and monotonic() < end_s:
+            if not _ENDS.isdisjoint(kind for kind, _ in self._received()):
+                return
+            await asyncio.sleep(POLL_S)
 
     def before(self, portal: Portal, current: Iterable[Message] = ()) -> None:
         """Note that a portal runs next. The `current` message follows it, and precedes the received ones."""

@@ -66,7 +66,7 @@ _cached_parse = lru_cache(maxsize=1024)(messages.parse_parse)
 
 
 class Session:
-    """Serves the messages of one authenticated client, one at a time. `received` yields the later ones."""
+    """Serves the messages of one authenticated client, one at a time. For the later ones, see `Pipeline`."""
 
     def __init__(
         self,
@@ -77,6 +77,7 @@ class Session:
         is_read_only: bool,
         shared: Shared,
         received: Callable[[], Iterator[Message]] = lambda: iter(()),
+        can_receive: Callable[[], bool] = bool,
     ) -> None:
         self._store, self._output, self._parameters = store, output, parameters
         self._executor = executor = Executor(store, output, parameters["user"], login, is_read_only, shared)
@@ -85,7 +86,7 @@ class Session:
         self._statistics, self._login = shared.backends.statements, Login(0, "", -1)
         self._settings.is_superuser = self._is_superuser
         self._timeouts = SessionTimeouts(self._settings, self._transaction)
-        self._pipeline = Pipeline(executor, received)
+        self._pipeline = Pipeline(executor, received, can_receive)
         self._tcp_values: list[str] = []
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
