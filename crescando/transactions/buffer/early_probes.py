@@ -8,20 +8,37 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from crescando.catalog.constraints import ForeignKey, Key, Unique
+from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generation import Generation
 from crescando.client.futures.waiting import Steps
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
+from crescando.transactions.buffer.deferral import Deferral
 from crescando.transactions.buffer.layout import Values, projector
 from crescando.transactions.buffer.overlay import KeyedOverlay, Overlay
 from crescando.transactions.buffer.probes import Probe, probe_of
 
-if TYPE_CHECKING:
-    from crescando.transactions.buffer.enforcement import Tables
+
+class _Constraints(Protocol):
+    deferred: Deferral
+
+
+class Tables(Protocol):
+    """A part of `enforcement.Tables`, which describes the members."""
+
+    def catalog(self) -> Catalog: ...
+
+    def overlay_of(self, schema: TableSchema) -> Overlay: ...
+
+    @property
+    def enforcement(self) -> _Constraints: ...
+
+    @property
+    def draft(self) -> object: ...
 
 
 def asks_early(overlay: Overlay) -> bool:

@@ -11,13 +11,14 @@ import asyncpg
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
+from crescando_postgres.session import pipelines
 
 import crescando
 from crescando.certificates import Authority
 from crescando.protocol.messages import OutcomesAck, Ping
 from crescando.transport.link import SocketChannel
 
-QUIET_S = 0.03
+QUIET_S, QUIET_S_MAX = 0.03, 0.5
 SCHEMA = """
     CREATE TABLE accounts (id int PRIMARY KEY, balance int);
     CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, visits int);
@@ -45,6 +46,7 @@ class Gate:
 
     def __init__(self):
         self.n_releases, self._held, self._timer, self._send = 0, [], None, SocketChannel.send
+        self.quiet_s = QUIET_S
 
     def send(self, channel, message):
         if channel.owner.role != "client" or isinstance(message, OutcomesAck | Ping):
@@ -53,7 +55,7 @@ class Gate:
         self._held.append((channel, message))
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(QUIET_S, self._release)
+        self._timer = asyncio.get_running_loop().call_later(self.quiet_s, self._release)
 
     def _release(self):
         held, self._held = self._held, []
@@ -87,10 +89,12 @@ def fewest_round_trips(monkeypatch, act, limit):
     act(next(NUMBERS))
     with monkeypatch.context() as patch:
         patch.setattr(SocketChannel, "send", lambda channel, message: gate.send(channel, message))
+        patch.setattr(pipelines, "GATHER_S", 5)
         while len(counts) < 8 and min(counts, default=limit + 1) > limit:
             before = gate.n_releases
             act(next(NUMBERS))
             counts.append(gate.n_releases - before)
+            gate.quiet_s = min(2 * gate.quiet_s, QUIET_S_MAX)
     return min(counts)
 
 
