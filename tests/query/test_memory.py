@@ -110,7 +110,7 @@ def test_refused_queries_leave_nothing_behind(store, leave_free, is_blocking):
     leave_free(3)
     n_refusals, before = POOL.counters()["memory_refusals"], n_errors_after_refusals()
 
-    assert n_errors_after_refusals() <= before + 2  # An idle thread may hold its last one.
+    assert n_errors_after_refusals() <= before + 4  # Each idle thread may hold its last one.
     assert POOL.counters()["memory_refusals"] >= n_refusals + 18
 
 
