@@ -15,6 +15,7 @@ SIZE = re.compile(r"\w*(ROWS|KEYS|VALUES|NODES|WORK_MIN|ZONES_MIN)\w*")
 NO_THRESHOLDS = {
     "ASSUMED_ROWS": "an estimate",
     "_ROWS_PER_KEY": "an estimate",
+    "_GUESSED_VALUES": "an estimate",
     "WARNED_ROWS": "adds only a warning",
     "_ROWS_MAX": "prevents an overflow",
     "_ALL_ROWS": "prevents an overflow",

@@ -14,7 +14,9 @@ from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.ranges import key_ranges, union
 from crescando.engine.statement.relations import (
+    COPY_IDS,
     RELATIONS_MAX,
+    Copied,
     Grouped,
     Placement,
     Relation,
@@ -98,8 +100,12 @@ class JoinPlan:
             raise StatementError(
                 f"a join can have at most {RELATIONS_MAX} tables and subqueries", sqlstate="54001"
             )
-        if shape.kind is not Kind.READ or shape.where is not None or shape.table != self.root.table:
+        self._add_copies()
+        is_routed = shape.table == self.root.table or isinstance(self.root.driving.source, Copied)
+        if shape.kind is not Kind.READ or shape.where is not None or not is_routed:
             raise StatementError("a join must be a read of its driving table")
+        if shape.table not in self.schemas:
+            raise StaleShape(f"table {shape.table} has been altered or dropped")
         clauses = {name: getattr(shape, name) for name in Shape.__struct_fields__}
         output = replace(Shape(**clauses), table=0, names=0)
         if shape.group_filter is not None:
@@ -120,6 +126,12 @@ class JoinPlan:
         remote = [x for x in relations if x.number in tables and x.number not in self.placement.in_place]
         self.remote_partitions = [each for each in remote if not self.schemas[each.table].is_reference]
         self.can_be_pruned = not any(carries_positions(self.schemas[x.table]) for x in self.remote_partitions)
+
+    def _add_copies(self) -> None:
+        for source in (each.source for each in self.relations if isinstance(each.source, Copied)):
+            is_supplied = source.table >= COPY_IDS and source.table in self.shape.copies and source.columns
+            if not is_supplied or self.schemas.setdefault(source.table, source.schema) != source.schema:
+                raise StatementError("the copies of a join do not match its tables")
 
     def has_whole_groups(self, scope: Scope, parameters: tuple[Any, ...]) -> bool:
         """See `ShapePlan.has_whole_groups`."""

@@ -88,6 +88,13 @@ def _can_fail(term: Term) -> bool:
     return isinstance(term, Apply) and (term.op not in _TESTS or any(map(_can_fail, term.args)))
 
 
+def is_plain_test(term: Term) -> bool:
+    """Return whether a predicate only compares columns with each other and with constants."""
+    if isinstance(term, Apply) and columns_of(term):
+        return term.op in _TESTS and all(map(is_plain_test, term.args))
+    return True
+
+
 def _compares_columns(term: Term) -> bool:
     if not (isinstance(term, Apply) and term.op in _COMPARISONS):
         return False

@@ -18,6 +18,7 @@ from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage
 from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.moves import OBSERVED_MOVES, Move, moved_lines
 from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, indented, measured
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import AnalyticPlan, TableQuery
@@ -86,7 +87,8 @@ class Explain(SqlPlan):
         context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
         plan = self._planner(context).guard_names()
         reads: list[Pending] = []
-        token = EXPLAINING.set(self._parsed)
+        moves: list[Move] = []
+        token, moving = EXPLAINING.set(self._parsed), OBSERVED_MOVES.set(moves)
         observing = OBSERVED_READS.set(reads if self._parsed.is_analyze else None)
         try:
             if not self._parsed.is_analyze:
@@ -96,10 +98,12 @@ class Explain(SqlPlan):
                     lines = _analyzed(plan.capped or plan, run, params)
                 except LargeResultError:
                     reads.clear()
+                    moves.clear()
                     lines = _analyzed(plan, run, params)
             declined = plan.declined_paths(run, params)
         finally:
             OBSERVED_READS.reset(observing)
+            OBSERVED_MOVES.reset(moving)
             EXPLAINING.reset(token)
         figures = [each for each in lines if each.startswith(("Remainder: ", "Ran: ", "Total: "))]
         return [
@@ -107,6 +111,7 @@ class Explain(SqlPlan):
             *declined,
             *rewrites.lines(),
             *_rows_line(reads),
+            *(moved_lines(reads, moves) if run.dispatcher.home.backend.is_partitioned or moves else ()),
             *figures,
         ]
 
@@ -122,7 +127,7 @@ def _analyzed(plan: SqlPlan, run: StatementRun, params: Params) -> list[str]:
     from crescando.query.cut.plan import CutPlan
     from crescando.query.cut.shared_join import SharedJoin
 
-    if isinstance(plan, CutPlan) and (not isinstance(plan, SharedJoin) or plan.prefers_cut(params)):
+    if isinstance(plan, CutPlan) and (not isinstance(plan, SharedJoin) or plan.prefers_cut(run, params)):
         return plan.analyze(run, params)
     lines, began = plan.explain(run, params), time.perf_counter()
     answer, executor = _executed(plan, run, params)

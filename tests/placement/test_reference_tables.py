@@ -9,6 +9,7 @@ import crescando
 from crescando.engine.statement.relations import Placement
 from crescando.errors import ConstraintError, CrescandoError, MemoryFullError
 from crescando.query.execute.joins import copies
+from crescando.query.execute.joins.distributed import advice
 from crescando.roles.limits import StorageLimits
 from crescando.routing.rubberband.healing import RingHealer
 from crescando.spec import ClusterSpec
@@ -32,7 +33,7 @@ def oracle():
 def copied(monkeypatch):
     """The tables that joins have copied."""
     names, whole_table = [], copies.whole_table
-    monkeypatch.setattr(copies, "whole_table", lambda x, y: names.append(x.name) or whole_table(x, y))
+    monkeypatch.setattr(copies, "whole_table", lambda x: names.append(x.name) or whole_table(x))
     return names
 
 
@@ -70,7 +71,7 @@ def test_joins_run_where_the_rows_are(oracle, copied, storages, replication):
 
 
 def test_a_planted_placement_bug_is_found(oracle, monkeypatch):
-    monkeypatch.setattr(Placement, "_is_in_place", lambda *_: True)
+    monkeypatch.setattr(Placement, "is_in_place", lambda *_: True)
     with opened(storages=3, replication=1) as store:
         shop.create(store)
         shop.await_sharing(store)
@@ -284,7 +285,7 @@ def test_an_unchanged_table_is_not_copied_again_for_other_replicas(oracle, copie
 
 
 def test_a_join_that_copies_a_large_table_has_a_warning(monkeypatch):
-    monkeypatch.setattr(copies, "WARNED_ROWS", 400)
+    monkeypatch.setattr(advice, "WARNED_ROWS", 400)
     with opened(storages=2) as store:
         shop.create(store)
         (warning,) = store.sql(shop.OTHERS[3]).warnings

@@ -94,7 +94,6 @@ _OBSERVED_ELSEWHERE = {
         lambda _, division: division.upper_joins and not division.is_left_joined
     ),
     "flattening.flatten": ("rewrite.flattening._flattened", _RETURNS),
-    "late_keys.LateKeys": ("cut.cutter.Cutter._defer_keys", _RETURNS),
     "pages.page_below": ("cut.cutter.Cutter._take_page", _RETURNS),
     "pruning.prune": ("rewrite.pruning._keep_outputs", _REWRITES),
     "pushdown.push_filters": ("rewrite.pushdown._push", _RETURNS),

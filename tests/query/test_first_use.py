@@ -8,7 +8,7 @@ import crescando
 from crescando.engine.scan import executors
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.string_cleanup import StringCleanup
-from crescando.query.execute.joins import rounds
+from crescando.query.execute.joins import statistics
 from crescando.warming import warm_kernels
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import spy
@@ -57,7 +57,7 @@ def test_only_a_list_of_keys_that_recurs_builds_the_key_index(loaded):
 
 
 def test_a_join_needs_no_read_for_the_sizes_of_local_tables(loaded):
-    with spy(rounds, "count_answer") as counts:
+    with spy(statistics, "count_answer") as counts:
         joined = loaded.sql("SELECT count(*) FROM items a JOIN items b ON a.name = b.name")
     assert joined.rows() == [(N_ROWS,)]
     assert not counts.called

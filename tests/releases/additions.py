@@ -11,6 +11,7 @@ ADDITIONS = [
     Addition("client:LockAnswer", 11, "It answers a question from the lock manager."),
     Addition("client:LockQuestion", 11, "The lock manager passes it only to the clients that use it."),
     Addition("client.PartReceipt.stable_digest", 11, "Only new clients write it, and they need level 11."),
+    Addition("engine.Copied", 11, "Only the joins of new clients have it, and they need level 11."),
     Addition("nodes.StorageHolding.level", 11, "An older node ignores it, and its default is that node's."),
     Addition("protocol.BranchReply.n_rows", 11, "An older client ignores it."),
     Addition("protocol.NarrowPin", 11, "Only the streams of new clients send it, and they need level 11."),

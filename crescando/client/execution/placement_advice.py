@@ -49,13 +49,19 @@ class Advice(NamedTuple):
     @property
     def fix(self) -> str:
         """The statement, or the follower's option, that changes the placement."""
-        table = self.table
-        if table.followed:
-            return f"--partition-by {table.namespace.schema}.{table.local_name}.{self.column}"
-        name = quoted_name(table.local_name)
-        if table.namespace.prefix:
-            name = f"{quoted_name(table.namespace.schema)}.{name}"
-        return f"ALTER TABLE {name} SET (partition_key = {quoted_name(self.column)})"
+        return placement_fix(self.table, self.column)
+
+
+def placement_fix(table: TableSchema, column: str | None) -> str:
+    """Return the statement or option that partitions a table by a column, or makes it a reference table."""
+    if table.followed:
+        name = f"{table.namespace.schema}.{table.local_name}"
+        return f"--partition-by {name}.{column}" if column else f"--reference {name}"
+    name = quoted_name(table.local_name)
+    if table.namespace.prefix:
+        name = f"{quoted_name(table.namespace.schema)}.{name}"
+    setting = f"partition_key = {quoted_name(column)}" if column else "placement = reference"
+    return f"ALTER TABLE {name} SET ({setting})"
 
 
 @dataclass(slots=True)

@@ -26,10 +26,13 @@ from crescando.engine.statement.shape import (
     encode_parameters,
 )
 from crescando.errors import PluginError
-from crescando.schema import DataType, TableSchema
+from crescando.schema import ColumnDef, DataType, ReferencePartition, TableSchema
 
 RELATIONS_MAX = 32
 """Tables and subqueries in one join."""
+
+COPY_IDS = 1 << 62
+"""The ids of `Copied` tables begin here, above those of the catalog."""
 
 NO_JOINS = "this storage process cannot execute the join"
 
@@ -64,6 +67,20 @@ class Stored(msgspec.Struct, frozen=True, array_like=True, tag="t"):
 
     table: int
     version: int
+
+
+class Copied(Stored, frozen=True, array_like=True, tag="copy"):
+    """Rows that the client supplies, with the id and type of each column; see `JoinShape.copies`."""
+
+    columns: tuple[tuple[int, DataType], ...]
+
+    @property
+    def schema(self) -> TableSchema:
+        """Its definition. Like a reference table, it is whole on each process."""
+        columns = tuple(ColumnDef(str(column), kind, True, column) for column, kind in self.columns)
+        return TableSchema(
+            "copy", columns, "", partition=ReferencePartition(), id=self.table, version=self.version
+        )
 
 
 class Grouped(msgspec.Struct, frozen=True, array_like=True, tag="g"):
@@ -112,7 +129,7 @@ class Relation(msgspec.Struct, frozen=True, array_like=True):
     """The rows of `source` that satisfy `where`, after `joins`, that satisfy `conditions`."""
 
     number: int
-    source: Stored | Grouped
+    source: Stored | Copied | Grouped
     where: Term | None
     joins: tuple[RelationJoin, ...]
     conditions: tuple[Term, ...]
@@ -192,22 +209,18 @@ class Placement:
         The reference tables among them, which need no copies.
     in_place : set of int
         The other stored relations, which are partitioned by their join keys. The driving table is one.
-    gathers : bool
-        Whether a process would need all rows of a partitioned table only to group them, or to find the
-        matches of their parents. That is cheaper where those rows are, with a merge of the results.
     """
 
     def __init__(self, relation: Relation, schemas: Mapping[int, TableSchema]) -> None:
         self._schemas = schemas
         self.remote: set[int] = set()
         self.in_place: set[int] = set()
-        self.aligned = self._aligned(relation)
-        self.is_divisible = isinstance(relation.source, Stored) or bool(self.aligned)
-        self.gathers = not (self.is_divisible or schemas[relation.table].is_reference)
+        self.aligned = self.aligned_columns(relation)
+        self.is_divisible = type(relation.source) is Stored or bool(self.aligned)
         self._visit(relation, self.is_divisible)
         self.references = {table for table in self.remote if schemas[table].is_reference}
 
-    def _aligned(self, relation: Relation) -> set[int]:
+    def aligned_columns(self, relation: Relation) -> set[int]:
         """Return the columns that equal the partition key of the driving table."""
         source = relation.source
         if isinstance(source, Stored):
@@ -215,15 +228,16 @@ class Placement:
             is_by_key = not (carries_positions(schema) or schema.is_reference)
             keys = [schema.column(schema.partition_key).id] if is_by_key else []
         else:
-            inner = self._aligned(source.relation)
+            inner = self.aligned_columns(source.relation)
             keys = [n for n, key in enumerate(source.keys) if type(key) is ColumnRef and key.column in inner]
         found = {column_id(relation.number, each) for each in keys}
         for join in relation.joins:
-            if join.kind == "inner" and self._is_in_place(relation, found, join):
-                found |= self._aligned(join.relation)
+            if join.kind == "inner" and self.is_in_place(relation, found, join):
+                found |= self.aligned_columns(join.relation)
         return found
 
-    def _is_in_place(self, relation: Relation, aligned: set[int], join: RelationJoin) -> bool:
+    def is_in_place(self, relation: Relation, aligned: set[int], join: RelationJoin) -> bool:
+        """Return whether the partners of a relation's rows are on the same process as those rows."""
         ours, theirs = (self._schemas[each.table].partition for each in (relation, join.relation))
         if join.kind == "not in" or ours != theirs:
             return False
@@ -232,7 +246,7 @@ class Placement:
             and type(key) is ColumnRef
             and probe.column in aligned
             and (probe.type is key.type or (probe.type.is_integer and key.type.is_integer))
-            and key.column in self._aligned(join.relation)
+            and key.column in self.aligned_columns(join.relation)
             for probe, key in zip(join.probes, join.keys, strict=True)
         )
 
@@ -243,26 +257,13 @@ class Placement:
             self.in_place.add(relation.number)
         else:
             self.remote.add(relation.source.table)
-        aligned = self._aligned(relation) if is_local else set()
+        aligned = self.aligned_columns(relation) if is_local else set()
         for join in relation.joins:
-            is_in_place = self._is_in_place(relation, aligned, join)
-            self._visit(join.relation, is_in_place)
-            if is_local and not is_in_place and self._finds_children(relation, join):
-                self.gathers = True
-
-    def _finds_children(self, relation: Relation, join: RelationJoin) -> bool:
-        """Return whether a join leads to a partitioned table that is probably larger, but cannot drive."""
-        is_partitioned = not self._schemas[join.relation.table].is_reference
-        if not is_partitioned or (join.kind == "inner" and isinstance(join.relation.source, Stored)):
-            return False
-        parent = self._schemas[relation.table]
-        key = {column_id(relation.number, parent.column(name).id) for name in parent.unique_key}
-        probed = {each.column for each in join.probes if type(each) is ColumnRef}
-        return parent.is_reference or (isinstance(relation.source, Stored) and set() < key <= probed)
+            self._visit(join.relation, self.is_in_place(relation, aligned, join))
 
 
 def encode_copy(column_ids: Sequence[int], columns: Sequence[Column]) -> bytes:
-    """Encode some columns of a whole table, for the storage processes that lack its rows."""
+    """Encode the columns of a copy."""
     return encode_parameters(
         _WITH_COLUMNS, (Column(DataType.INT64, np.array(column_ids, np.int64)), *columns)
     )

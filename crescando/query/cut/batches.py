@@ -18,8 +18,9 @@ from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinStatement, JoinStatistics
+from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.joins.scheduler import JoinScheduler
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from typing import NamedTuple
 
 from crescando.errors import StatementError
@@ -30,7 +29,6 @@ from crescando.query.rewrite import pages, pushdown, splits
 from crescando.query.rewrite.divisions import Division, divisions
 from crescando.query.rewrite.first_rows import RowsWanted, correlated_keys, rows_wanted
 from crescando.query.rewrite.join_order import avoid_products
-from crescando.query.rewrite.late_keys import LateKeys
 from crescando.query.rewrite.scalar_subqueries import combine_bounds, shared_source, single_row_tables
 from crescando.query.typer import Typing
 from crescando.schema import DataType
@@ -50,8 +48,6 @@ class Conditions(NamedTuple):
     """Otherwise each fragment reads one table."""
     is_partitioned: bool
     """Whether no storage process has all rows, so that a fragment must not gather them."""
-    defers_keys: bool
-    """Whether rankings look up their wide keys last."""
 
 
 class Cutter:
@@ -92,8 +88,6 @@ class Cutter:
         self._reason = reason
         if shared_source(query) in self._single_rows:
             self._reason = "several subqueries read one row"
-        elif self._conditions.defers_keys and self._defer_keys(query):
-            self._reason = "it ranks many groups with wide keys"
         elif query.pipeline.project and not query.outer:
             try:
                 self._add({query: self._fragment(query)})
@@ -184,18 +178,6 @@ class Cutter:
                 self._replace(query, page.upper)
                 self._settled.add(page.lower)
                 return True
-        return False
-
-    def _defer_keys(self, query: plan.Query) -> bool:
-        """Apply `LateKeys`, and return whether that is possible."""
-        if query.pipeline.aggregate and is_regular(query) and not is_volatile(query):
-            for division in islice(divisions(query, self._settled), 1):
-                with suppress(*_DECLINED):
-                    split = LateKeys(query, division, partial(self._type_of, query))
-                    if self._types(split.upper) == self._types(query) and is_regular(split.lower):
-                        self._replace(query, split.upper)
-                        self._settled.update((query, split.lower))
-                        return True
         return False
 
     def _replace(self, query: plan.Query, upper: plan.Query) -> None:

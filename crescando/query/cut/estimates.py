@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from crescando.expressions.expression import Call, Expr, InList
 from crescando.query.cut.batches import BoundRead
 from crescando.query.cut.fragments import read_of
-from crescando.query.execute.joins.rounds import JoinStatistics
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting

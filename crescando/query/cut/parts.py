@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.query.cut.cutter import Conditions, Cutter
+from crescando.query.cut.edges import KeyTest, key_tests
 from crescando.query.cut.fragments import Fragment, Read, read_of
-from crescando.query.cut.key_filters import KeyTest, key_tests
 from crescando.query.cut.remainder import Remainder, is_slow_in_duckdb
 from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction, first_rows_of
 from crescando.query.cut.unions import union_sources

@@ -26,9 +26,8 @@ from crescando.query.cut.remainder import Answers
 from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.analytic.extracts import copy_warnings
 from crescando.query.execute.direct import DECLINED
-from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.joins.rounds import JoinStatistics
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured, reason_of
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.query.execute.running import StatementRun
@@ -45,7 +44,7 @@ _OUT_OF_MEMORY = "53200"
 INLINE_ROWS_MAX = 1_024
 """An event loop interprets a remainder itself if the fragments have at most this many rows."""
 
-_DIRECT = Conditions(may_join=True, is_partitioned=False, defers_keys=False)
+_DIRECT = Conditions(may_join=True, is_partitioned=False)
 
 
 def _type_key(value: object) -> tuple[type, object]:
@@ -151,8 +150,6 @@ class CutPlan(SqlPlan):
         self._statistics = JoinStatistics.of(context.dispatcher)
         limits = [each.pipeline.limit for each in walk.queries(whole.logical)]
         self._limits = walk.parameters([term for each in limits if each for term in each.terms()])
-        self._joins: tuple[JoinTemplate, ...] = ()
-        """Those that run the query or its parts with all their keys."""
 
     @property
     def uncut(self) -> SqlPlan:
@@ -160,9 +157,7 @@ class CutPlan(SqlPlan):
         return self._whole
 
     def _conditions(self, may_join: bool) -> Conditions:
-        is_partitioned = self._context.dispatcher.backend.is_partitioned
-        defers_keys = is_partitioned and any(each.merges_wide_keys for each in self._joins)
-        return Conditions(may_join, is_partitioned, defers_keys)
+        return Conditions(may_join, self._context.dispatcher.backend.is_partitioned)
 
     def _key(self, values: ParamValues, conditions: Conditions) -> Hashable:
         """A cut depends on the types of the parameters, and on which subqueries have at most one row."""
@@ -262,9 +257,6 @@ class CutPlan(SqlPlan):
                 else:
                     root = simplified(query, typing := Typing(ParamValues(values)))
                 cut = _Cut(query, Parts(self._context, query, root, typing, conditions))
-                if may_join and not conditions.defers_keys:
-                    reads = (each.read for each in cut.parts.fragments.values())
-                    self._joins = tuple(each for each in reads if isinstance(each, JoinTemplate))
             except UnshareableError as error:
                 cut = reason_of(error)
             if isinstance(cut, _Cut) and not (cut.parts.fragments and cut.parts.reduces):

@@ -70,8 +70,6 @@ class Reading:
         elif isinstance(dispatcher, TransactionDispatcher):
             if not self._optimistically(dispatcher):
                 raise UnshareableError("its tables keep changing")
-        elif parts.conditions.defers_keys:  # Its first round is too large to repeat.
-            self._on_snapshot(dispatcher)
         elif parts.has_joins and len(parts.fragments) > 1:
             is_read = False
             with suppress(*FALLBACK_ERRORS):

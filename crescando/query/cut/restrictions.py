@@ -15,7 +15,7 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, InList, Literal, Placeholder, call, connect
 from crescando.expressions.parameters import StoredList, type_constant
-from crescando.query.cut.key_filters import NULL_SAFE, KeyTest, has_ranges
+from crescando.query.cut.edges import NULL_SAFE, KeyTest, has_ranges
 from crescando.query.cut.remainder import Answers, Remainder
 from crescando.query.execute.interpreter.lists import elements_of
 from crescando.query.execute.interpreter.vectors import DeclinedError
@@ -41,7 +41,7 @@ class KeyForm(Enum):
     BOUNDS = auto()
     """As their least and their greatest."""
     BUCKETS = auto()
-    """As bounds, and as the borders of `key_filters.Buckets`."""
+    """As bounds, and as the borders of `edges.Buckets`."""
 
 
 class KeyFilter:

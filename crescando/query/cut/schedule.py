@@ -1,4 +1,4 @@
-"""Decides which reads of a cut wait for the keys of others, and which come first."""
+"""Applies predicate transfer to the fragments of a cut, with the estimates of recent executions."""
 
 from __future__ import annotations
 
@@ -14,18 +14,11 @@ from crescando.query.execute.joins.binding import ASSUMED_ROWS
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
+from crescando.query.execute.transfer import LIFETIME_S, SMALL_ROWS, Transfer, is_surprise
 from crescando.query.logical import plan
-
-SMALL_ROWS = 2_048
-"""Reading this many rows costs about as much as a further round of reads."""
-
-LIFETIME_S = 30.0
 
 _KEYS_MIN = 256
 """A list of this many keys costs little, whatever it excludes."""
-
-_SURPRISE = 8
-"""A schedule is made again after a read that has returned this many times the rows that it expected."""
 
 _ROWS_PER_KEY = 8
 """A guess, which only orders the reads that restrict each other."""
@@ -46,47 +39,37 @@ class Schedule:
         estimators = [Estimator(parts.context, each, values) for each in targets]
         self._estimates = dict(zip(targets, _estimated(run, estimators), strict=True))
         self._untried = {each for each in targets if parts.fragments[each].is_grouped}
-        self.filters = self._worthwhile(parts.filters)
+        self._use(parts.filters)
 
     @property
     def is_current(self) -> bool:
         """Whether executions can still rely on it."""
         return time.monotonic() < self._end_s
 
-    def _worthwhile(self, filters: Sequence[KeyFilter]) -> list[KeyFilter]:
-        """Return the filters of large reads, and of those that supply their keys."""
-        wanted = {query for query, estimate in self._estimates.items() if estimate.rows_max > SMALL_ROWS}
-        while True:
-            found = [each for each in filters if each.target in wanted]
-            sources = {query for each in found for query in self._parts.fragments_of(each.source)}
-            if sources <= wanted:
-                return found
-            wanted |= sources
+    def _use(self, filters: Sequence[KeyFilter]) -> None:
+        large = [query for query, estimate in self._estimates.items() if estimate.rows_max > SMALL_ROWS]
+        self._transfer = Transfer(filters, large, self._parts.fragments_of)
+        self.filters = [each for each in filters if each in self._transfer.edges]
 
     def keys_max(self, target: plan.Query) -> int:
         """Return the length from which a list of keys costs more than the rows that it could exclude."""
         return max(int(self._estimates[target].rows_max) // 2, _KEYS_MIN)
 
     def next_reads(self, known: Mapping[plan.Query, Answer]) -> list[plan.Query]:
-        """Return the fragments that have all their keys, or else the smallest that another waits for."""
-        unread = [each for each in self._parts.fragments if each not in known]
-        awaited = [each for each in self.filters if each.target not in known and each.source not in known]
-        waiting = {each.target for each in awaited}
-        if ready := [each for each in unread if each not in waiting]:
-            return ready
-        needed = {query for each in awaited for query in self._parts.fragments_of(each.source)}
+        """See `Transfer.next_reads`."""
 
         def expected_rows(query: plan.Query) -> float:
             sources = [each.source for each in self.filters if each.target is query and each.is_equality]
             sizes = [_ROWS_PER_KEY * len(known[each]) for each in sources if each in known]
             return min([self._estimates[query].rows, *sizes])
 
-        return sorted((each for each in unread if each in needed), key=expected_rows)[:1]
+        unread = [each for each in self._parts.fragments if each not in known]
+        return self._transfer.next_reads(unread, known, expected_rows)
 
     def note_results(self, answers: Mapping[plan.Query, Answer]) -> None:
         """Let the schedule expire if a read was much larger than expected."""
         for query, estimate in self._estimates.items():
-            if len(answers[query]) > _SURPRISE * max(estimate.rows_max, SMALL_ROWS):
+            if is_surprise(len(answers[query]), estimate.rows_max):
                 self._end_s = 0.0
 
     def note_restrictions(
@@ -110,7 +93,7 @@ class Schedule:
             for each in applied[target]
             if 2 * restricted.rows_max > self._estimates[target].rows_max > SMALL_ROWS > 0
         }
-        self.filters = self._worthwhile([each for each in self.filters if each not in useless])
+        self._use([each for each in self.filters if each not in useless])
 
 
 def _estimated(run: StatementRun, estimators: Sequence[Estimator]) -> list[Estimate]:

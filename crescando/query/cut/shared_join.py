@@ -14,7 +14,7 @@ from crescando.query.cut.plan import CutPlan
 from crescando.query.execute.direct import DECLINED
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.local import LocalJoin
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS, join_lines
+from crescando.query.execute.joins.plan import FALLBACK_ERRORS, join_lines, planned
 from crescando.query.execute.joins.query import JoinQuery, UnshareableError
 from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.joins.scheduler import JoinScheduler
@@ -52,7 +52,7 @@ def as_one_join(written: plan.Query, rewritten: Rewritten | None) -> JoinTemplat
 
 
 class SharedJoin(CutPlan):
-    """It is cut further if storage declines the join, or if its rows are in several partitions."""
+    """It is cut further if storage declines the join, or if fragments move fewer bytes than copies."""
 
     is_shared_join = True
 
@@ -77,23 +77,28 @@ class SharedJoin(CutPlan):
         bound, parameters, finish = self.template.bind(self.timed_values(params), sizes)
         return DirectReads(((bound.shape, parameters),), (finish,))
 
-    def prefers_cut(self, params: Params) -> bool:
-        """Return whether the placement of its tables makes several reads cheaper than this join."""
+    def _may_be_cut(self, params: Params) -> bool:
+        """Return whether fragments that are joins themselves are an alternative to copies."""
         if self._context.dispatcher.backend.is_partitioned:
             with suppress(*DECLINED):
-                values, join = self.timed_values(params), self.template
-                if (join.gathers(values) or join.merges_wide_keys) and has_duckdb():
-                    self._joins = (join,)
+                values = self.timed_values(params)
+                if self.template.gathers(values) and has_duckdb():
                     parts = self._cut(values, may_join=True).parts
                     return parts.root not in parts.fragments
         return False
 
+    def prefers_cut(self, run: StatementRun, params: Params) -> bool:
+        """Return whether those fragments would move fewer bytes."""
+        with suppress(*FALLBACK_ERRORS):
+            if self._may_be_cut(params):
+                *_, distributed = planned(run, self.template, self.timed_values(params))
+                return distributed is not None and distributed.prefers_fragments
+        return False
+
     def statement(self, params: Params) -> JoinStatement | None:
-        """Return an execution for the `JoinScheduler`, unless it must be cut or has invalid parameters."""
+        """Return an execution for the `JoinScheduler`, unless it has invalid parameters."""
         with suppress(StatementError):
-            return (
-                None if self.prefers_cut(params) else JoinStatement(self.template, self.timed_values(params))
-            )
+            return JoinStatement(self.template, self.timed_values(params), self._may_be_cut(params))
         return None
 
     def joined(self, run: StatementRun, params: Params) -> Answer | None:
@@ -119,11 +124,11 @@ class SharedJoin(CutPlan):
             return answer
         if not has_duckdb():
             return self.uncut.run(run, params)
-        return self._run_cut(run, params, self.prefers_cut(params))
+        return self._run_cut(run, params, self._may_be_cut(params))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the tree that the current table sizes select."""
-        if self.prefers_cut(params):
+        if self.prefers_cut(run, params):
             return super().explain(run, params)
         if has_duckdb():
             lines, fallback = self._explain_cut(run, params, may_join=False), "the fallback"
@@ -142,7 +147,7 @@ class SharedJoin(CutPlan):
 
     def declined_paths(self, run: StatementRun, params: Params) -> list[str]:
         """Add why the join cannot run with these parameters and the present table sizes."""
-        if self.prefers_cut(params):
+        if self.prefers_cut(run, params):
             return [*self.declined, "No shared join: its rows are in several partitions"]
         try:
             join_lines(run, self.template, self.timed_values(params))

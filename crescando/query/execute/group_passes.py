@@ -21,7 +21,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
-from crescando.engine.statement.shape import Apply, Parameter, Shape, with_options
+from crescando.engine.statement.shape import Apply, Column, Parameter, Shape, with_options
 from crescando.errors import QueryMemoryError
 from crescando.memory.pool import POOL
 from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ReadOutcome, Request
@@ -81,11 +81,21 @@ def _reduced(request: Request, outcome: ReadOutcome) -> tuple[GroupsPage, int]:
         remaining = selector.remaining(GroupColumns.of(n_groups, values, states))
         n_groups, values, states = take_groups(n_groups, values, states, remaining)
         keys, states = list(map(to_column, values)), [each.compacted() for each in states]
-    zero = np.zeros(1, np.int64)
-    partials = Partials(zero, zero, zero, ((),), np.array([0, n_groups]), tuple(keys), tuple(states))
     # Pages of one scope are only concatenated, and those without any are merged.
     scope = (FULL_RING,) if hashed_terms(request.shape) == request.shape.group_by else ()
-    return GroupsPage(scope, GroupBlock(partials), 0, outcome.position), n_bytes
+    return GroupsPage(scope, _block(n_groups, keys, states), 0, outcome.position), n_bytes
+
+
+def merged_page(pages: Sequence[GroupsPage]) -> GroupsPage:
+    """Merge partial groups, which can then be merged with further ones."""
+    guard.claim_whole(MERGING_FACTOR * sum(each.block.partials.n_bytes for each in pages))
+    merged = merge_groups([each.block.partials.of_read(each.index) for each in pages])
+    return GroupsPage((), _block(*merged), 0, pages[0].position)
+
+
+def _block(n_groups: int, keys: Sequence[Column], states: Sequence[States]) -> GroupBlock:
+    zero = np.zeros(1, np.int64)
+    return GroupBlock(Partials(zero, zero, zero, ((),), np.array([0, n_groups]), tuple(keys), tuple(states)))
 
 
 def _with_counts(states: Sequence[States], n_groups: int) -> list[States]:

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
@@ -42,12 +41,6 @@ from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.schema import DataType
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"
-
-WIDE_KEY_BYTES = 1 << 20
-"""Merging groups of this size for a ranking costs more than a second round of reads, on a snapshot."""
-
-WIDE_KEYS_S = 60.0
-"""How long later executions rely on such a merge."""
 
 
 class _SortKey(NamedTuple):
@@ -97,12 +90,6 @@ class GroupClauses:
         self._selection = self._plain_selection()
         self._has_limit = select.has_limit
         self._shapes: tuple[Shape, Shape] | None = None
-        self._wide_until_s = 0.0
-
-    @property
-    def merges_wide_keys(self) -> bool:
-        """Whether a recent execution has received far more keys than its limit has kept."""
-        return time.monotonic() < self._wide_until_s
 
     def _as_output(self, term: Expr) -> Expr:
         """Return the output that has the same value as a sort key, or else the key."""
@@ -199,8 +186,6 @@ class GroupClauses:
             columns = self.apply(values, offset, limit, merged_groups(outcome))
         else:
             n_bytes = sum([each.block.partials.n_bytes for each in outcome.groups])
-            if limit is not None and n_bytes > WIDE_KEY_BYTES:
-                self._wide_until_s = time.monotonic() + WIDE_KEYS_S
             with POOL.finishing(2 * n_bytes) if n_bytes > SMALL_BYTES else nullcontext():
                 columns = self.apply(values, offset, limit, merged_groups(outcome))
         return Answer.of(outcome.position, self.names, columns, outcome.latest)

@@ -14,7 +14,7 @@ import crescando
 from crescando.client.execution import placement_advice
 from crescando.errors import ConstraintError
 from crescando.mirror import Mirror
-from crescando.query.execute.joins import copies
+from crescando.query.execute.joins.distributed import advice
 from tests.scale import full_only, scaled
 
 SCRIPT = """
@@ -125,7 +125,7 @@ def test_bad_advice_is_refused_at_the_first_start(pair, options, message):
 
 
 def test_a_join_that_copies_a_large_table_has_a_warning(pair, monkeypatch):
-    monkeypatch.setattr(copies, "WARNED_ROWS", 5_000)
+    monkeypatch.setattr(advice, "WARNED_ROWS", 5_000)
     pair.start(SCRIPT)
     pair.check("plans")
 

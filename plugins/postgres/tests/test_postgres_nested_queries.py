@@ -7,7 +7,7 @@ import pytest
 from postgres_nested_queries import FUNCTIONS, differences, setup
 
 import crescando
-from crescando.query.cut import key_filters
+from crescando.query.cut import edges
 from crescando.query.logical.plan import SubqueryScan
 from tests.scale import full_only, quick_cases, scaled
 from tests.sql.paths import in_duckdb
@@ -53,20 +53,20 @@ def test_results_agree_on_a_follower_with_functions(follower_differences):
 
 @full_only
 def test_a_recursive_step_that_is_taken_for_its_start_is_found(follower_differences):
-    keys_in = key_filters._Finder._keys_in
+    keys_in = edges._Finder._keys_in
 
     def keys_of_start(finder, scan, term):
         if scan.is_working_table:
             scan = SubqueryScan(scan.fields, scan.query.root.operands[0], scan.positions)
         return keys_in(finder, scan, term)
 
-    with patch.object(key_filters._Finder, "_keys_in", keys_of_start):
+    with patch.object(edges._Finder, "_keys_in", keys_of_start):
         assert next(follower_differences(range(300)), None)
 
 
 @full_only
 def test_a_planted_filter_of_the_preserved_side_is_found(follower_differences):
-    with patch.object(key_filters, "_filtered_side", lambda operator: operator):
+    with patch.object(edges, "_filtered_side", lambda operator: operator):
         assert next(follower_differences(range(10_000, 10_300)), None), (
             "keys restricted the preserved side unnoticed"
         )

@@ -87,7 +87,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="the number of worker processes")
     parser.add_argument("--only-postgres", action="store_true", help="skip the seeds of the store's dialect")
     parser.add_argument("--form", choices=FORMS, help="generate only statements of this form")
-    parser.add_argument("--storages", type=int, choices=[1, 3], help="by default, the seed decides")
+    parser.add_argument("--storages", type=int, choices=[1, 3, 4], help="by default, the seed decides")
     options = parser.parse_args()
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")

@@ -31,10 +31,15 @@ COPY_BYTES_MAX = 256 << 20
 
 
 class TableCopy:
-    """Some columns of a whole table, which a client has read. Raises `StatementError` if they are invalid."""
+    """Rows that a client has read: a `share` of their source. Raises `StatementError` if they are invalid."""
 
-    def __init__(self, schema: TableSchema, columns: Mapping[int, Column]) -> None:
+    def __init__(self, schema: TableSchema, data: bytes, share: float = 1.0) -> None:
+        try:
+            columns = decode_copy(data)
+        except (msgspec.MsgspecError, ValueError, TypeError, IndexError) as error:
+            raise StatementError(f"a copy of table {schema.name!r} is malformed: {error}") from None
         self.schema, self.columns, self._readable = schema, columns, with_row_key(schema)
+        self._share = share
         for column, values in columns.items():
             definition = self._readable.column_by_id(column)
             if definition is None or definition.type is not values.type:
@@ -48,7 +53,9 @@ class TableCopy:
     def state(self, wanted: frozenset[int]) -> TableState:
         """Return a table with exactly the columns that a join reads, as its programs expect."""
         if wanted not in self._states:
-            self._states[wanted] = TableState(self._table(wanted), {})
+            # A copy is scanned once for each join, so bounds by zone would not repay their cost.
+            self._states[wanted] = TableState(self._table(wanted), dict.fromkeys(self.columns, 0))
+            self._states[wanted].share = self._share
         return self._states[wanted]
 
     def _table(self, wanted: frozenset[int]) -> ScanTable:
@@ -114,14 +121,13 @@ class JoinReads:
         return states
 
     def _copy(self, sender: ProcessId, schema: TableSchema, token: Any, data: Any) -> TableCopy | None:
+        if type(token) is float and 0 <= token <= 1:
+            return TableCopy(schema, data, token)
         if type(token) is not int:
             raise TypeMismatchError("the token of a copy must be an integer")
         key = sender, token
         if data is not None and key not in self._copies:
-            try:
-                copy = TableCopy(schema, decode_copy(data))
-            except (msgspec.MsgspecError, ValueError, TypeError, IndexError) as error:
-                raise StatementError(f"a copy of table {schema.name!r} is malformed: {error}") from None
+            copy = TableCopy(schema, data)
             for other, (old, _) in list(self._copies.items()):
                 if (other[0], old.schema.id, old.columns.keys()) == (sender, schema.id, copy.columns.keys()):
                     del self._copies[other]

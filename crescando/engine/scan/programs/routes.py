@@ -107,6 +107,7 @@ class Router:
         self._is_refreshed = binding.facts.is_refreshed and binding.may_reuse
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
+        self._copied_shares = {number: binding.states[each.key].share for number, each in filters.items()}
         self._shares: dict[int, float] = {}
         self._n_variants: dict[int, int] = {}
         """By table, how often a team may have to evaluate its filter."""
@@ -139,7 +140,7 @@ class Router:
             share = self._share(relation.source.relation) * self._kept_groups(relation)
         else:
             n_rows, _, n_passing = self._sizes[relation.number]
-            share = n_passing / n_rows if n_rows else 0.0
+            share = self._copied_shares[relation.number] * n_passing / n_rows if n_rows else 0.0
         for join in relation.joins:
             own = self._share(join.relation)
             if join.needs_match and join.keys:

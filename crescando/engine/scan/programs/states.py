@@ -83,6 +83,9 @@ class TableState(TableSnapshot):
     `depths`; it has the depth of the zone ends of each column, or 0 if they exclude nothing.
     """
 
+    share = 1.0
+    """For a copy, the share of its source's rows that it contains."""
+
     def __init__(self, live: ScanTable, depths: dict[int, int]) -> None:
         super().__init__(live)
         self.leases: set[ref[Lease]] = set()

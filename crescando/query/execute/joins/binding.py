@@ -5,19 +5,21 @@ from __future__ import annotations
 import copy
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.backend import Backend
 from crescando.client.execution.merge import Finish, rows_answer
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.statement.ranges import union
 from crescando.engine.statement.relations import (
     FirstRows,
     Grouped,
+    Lack,
     Relation,
     RelationJoin,
     Stored,
@@ -31,6 +33,7 @@ from crescando.expressions.binder.key_ranges import RangeResolver, Ranges
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
+from crescando.protocol.requests import Request
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
@@ -39,7 +42,7 @@ from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed
 from crescando.schema import ReferencePartition, TableSchema
-from crescando.types import REFERENCE_RANGE
+from crescando.types import FULL_RING, REFERENCE_RANGE
 
 _LIMIT = Placeholder("\0limit")
 
@@ -104,28 +107,50 @@ def _sides(binder: JoinBinder, key: Key) -> tuple[Term, ...]:
 
 
 @dataclass(frozen=True, eq=False)
-class BoundJoin:
-    """A join for some sizes of its tables and some types of its parameters."""
+class JoinRead:
+    """The shape of a join with its tables."""
 
-    tree: Branch
     shape: JoinShape
     schemas: Mapping[int, TableSchema]
-    slots: Sequence[Slot]
-    _with_copies: dict[tuple[int, ...], JoinShape] = field(default_factory=dict)
 
     @cached_property
     def plan(self) -> JoinPlan:
         """Its analysis, which raises `StatementError` if storage would refuse it."""
         return JoinPlan(self.shape, self.schemas)
 
-    @cached_property
-    def floating(self) -> JoinShape:
-        """The shape that may read a later state."""
-        return replace(self.shape, floats=True)
+    def request(self, backend: Backend, parameters: tuple[Any, ...]) -> Request:
+        """Return one execution, for the processes from which its result can come."""
+        ranges = self.ranges(parameters) if backend.borders() else (FULL_RING,)
+        return Request(self.shape, parameters, ranges, schema=self.schemas[self.shape.table])
 
     def ranges(self, parameters: tuple[Any, ...]) -> Ranges:
         """Return the key ranges from which the result of one execution can come."""
         return self._resolver.fixed_ranges or self._resolver.ranges_of(parameters)
+
+    @cached_property
+    def _resolver(self) -> RangeResolver:
+        plan = self.plan
+        if not plan.placement.is_divisible:
+            # One process computes all of it, so it counts as a read of a reference table.
+            return RangeResolver(
+                replace(self.schemas[self.shape.table], partition=ReferencePartition()), None
+            )
+        own = plan.filters.get(plan.root.driving.number)
+        return RangeResolver(self.schemas[self.shape.table], None if own is None else own.shape.where)
+
+
+@dataclass(frozen=True, eq=False)
+class BoundJoin(JoinRead):
+    """A join for some sizes of its tables and some types of its parameters."""
+
+    tree: Branch
+    root: Relation
+    slots: Sequence[Slot]
+
+    @cached_property
+    def floating(self) -> JoinShape:
+        """The shape that may read a later state."""
+        return replace(self.shape, floats=True)
 
     def local_ranges(self, parameters: tuple[Any, ...]) -> Ranges:
         """Return ranges that send an execution to the one process with all its rows, if its filters name one.
@@ -139,24 +164,16 @@ class BoundJoin:
         is_local = point.low == point.high and not others and own in ((point,), (REFERENCE_RANGE,))
         return union((point,), own) if is_local else ()
 
-    @cached_property
-    def _resolver(self) -> RangeResolver:
-        plan = self.plan
-        if not plan.placement.is_divisible:
-            # One process computes all of it, so it counts as a read of a reference table.
-            return RangeResolver(
-                replace(self.schemas[self.shape.table], partition=ReferencePartition()), None
-            )
-        own = plan.filters.get(plan.root.driving.number)
-        return RangeResolver(self.schemas[self.shape.table], None if own is None else own.shape.where)
+    def remote_tables(self, lack: Lack) -> set[int]:
+        """Return the tables that are not joined in place, given what storage processes do not have."""
+        placement = self.plan.placement
+        if lack is Lack.NOT_STORED:
+            return set(self.schemas) - {self.shape.table}
+        return placement.remote if lack is Lack.NOT_SHARED else placement.remote - placement.references
 
     def validate(self) -> None:
         """Raise the error of `plan`. A join that has a fallback can leave that to storage."""
         _ = self.plan
-
-    def with_copies(self, tables: tuple[int, ...]) -> JoinShape:
-        """Return the shape for copies of some tables; it is kept, because shapes are cached by identity."""
-        return self._with_copies.setdefault(tables, replace(self.shape, copies=tables))
 
 
 class JoinTemplate:
@@ -229,17 +246,16 @@ class JoinTemplate:
         return True
 
     def gathers(self, values: ParamValues) -> bool:
-        """See `Placement.gathers`. Reference tables count as the smaller ones, and `values` as typical."""
+        """Return whether it starts from groups that have rows in several partitions, so that no table stays.
+
+        Reference tables count as the smaller ones, and `values` as typical.
+        """
         if self._gathers is None:
             sizes = {x: ASSUMED_ROWS // (4 if y.is_reference else 1) for x, y in self.schemas.items()}
             bound, parameters, _ = self.bind(ParamValues(values), sizes)
-            self._gathers = bound.plan.placement.gathers and not bound.local_ranges(parameters)
+            stays = bound.plan.placement.is_divisible or self.schemas[bound.shape.table].is_reference
+            self._gathers = not (stays or bound.local_ranges(parameters))
         return self._gathers
-
-    @property
-    def merges_wide_keys(self) -> bool:
-        """See `GroupClauses.merges_wide_keys`."""
-        return self._groups is not None and self._groups.merges_wide_keys
 
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))
@@ -268,14 +284,15 @@ class JoinTemplate:
                 return bound, fill(bound.slots, values), finish
         binder = _TreeBinder(values)
         tree = TreeBuilder(magnitudes, binder.is_lookup).branch(self.query.tables, self.query.conditions)
-        bound = BoundJoin(tree, self._shape(binder, tree, values), self.schemas, binder.slots)
+        root, shape = self._shape(binder, tree, values)
+        bound = BoundJoin(shape, self.schemas, tree, root, binder.slots)
         if len(bound.shape.encode()) > _UNCHECKED_BYTES_MAX:
             bound.validate()
         if binder.is_reusable:
             self._bound = {**self._bound, key: bound} if len(self._bound) < PLANS_MAX else {}
         return bound, tuple(slot.stored for slot in binder.slots), finish
 
-    def _shape(self, binder: _TreeBinder, tree: Branch, values: ParamValues) -> JoinShape:
+    def _shape(self, binder: _TreeBinder, tree: Branch, values: ParamValues) -> tuple[Relation, JoinShape]:
         root, groups = binder.relation(tree), self._groups
         clauses: dict[str, Any] = {}
         if groups is not None:
@@ -299,7 +316,7 @@ class JoinTemplate:
             direction = wanted.order.is_descending, wanted.order.are_nulls_first
             root = replace(root, first_rows=FirstRows(tuple(partition), order, *direction, count))
         version = self.schemas[root.table].version
-        return JoinShape(
+        return root, JoinShape(
             Kind.READ,
             root.table,
             version,

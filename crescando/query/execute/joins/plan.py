@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.reuse import OBSERVED_READS
-from crescando.client.futures.waiting import wait
+from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.guard import call_with
 from crescando.errors import (
     PluginError,
@@ -22,7 +22,7 @@ from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinStatistics
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import (
     EXPLAINING,
     ParamValues,
@@ -33,7 +33,8 @@ from crescando.query.execute.running import StatementRun
 from crescando.types import FULL_RING
 
 if TYPE_CHECKING:
-    from crescando.query.execute.joins.binding import JoinTemplate
+    from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
+    from crescando.query.execute.joins.distributed.distributor import Plan
     from crescando.query.execute.joins.tree import Branch
 
 FALLBACK_ERRORS = (
@@ -51,16 +52,36 @@ FALLBACK_ERRORS = (
 
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:
     """Return the lines of EXPLAIN for a join, or raise one of `FALLBACK_ERRORS`."""
-    counting = JoinStatistics().sizes(Reader(run.dispatcher.home.unordered), template.schemas.values())
-    # These reads are not part of the execution that ANALYZE reports.
-    sizes = call_with(OBSERVED_READS, None, lambda: wait(counting, run.left_s, what="EXPLAIN"))
-    bound, parameters, _ = template.bind(values, sizes)
+    bound, parameters, plan = planned(run, template, values)
     steps = _describe(template.query, "Aggregate" if bound.plan.shape.is_grouped else "Read", bound.tree, [])
     lines = ["Shared join at one log position (native, shared scan)", *indented(list(steps))]
-    if EXPLAINING.get().is_verbose:
+    if plan is not None and plan.needs_copies:
+        from crescando.query.execute.joins.distributed.description import schedule_lines
+
+        lines += indented(["Across partitions:", *indented(schedule_lines(plan.schedule))])
+    elif EXPLAINING.get().is_verbose:
         schema = template.schemas[bound.shape.table]
         lines += access_paths(run, Request(bound.shape, parameters, (FULL_RING,), schema=schema))
     return lines
+
+
+def planned(
+    run: StatementRun, template: JoinTemplate, values: ParamValues
+) -> tuple[BoundJoin, tuple[Any, ...], Plan | None]:
+    """Bind a join for the present sizes of its tables, and plan it if it is distributed."""
+    reader, statistics = Reader(run.dispatcher.home.unordered), JoinStatistics.of(run.dispatcher)
+
+    def steps() -> Steps[tuple[BoundJoin, tuple[Any, ...], Plan | None]]:
+        sizes = yield from JoinStatistics().sizes(reader, template.schemas.values())
+        bound, parameters, _ = template.bind(values, sizes)
+        is_local = reader.backend.is_partitioned and bound.local_ranges(parameters)
+        if is_local or not statistics.is_distributed(reader, bound, sizes):
+            return bound, parameters, None
+        plan = yield from statistics.distributor.plan(reader, bound, parameters, sizes, statistics.lack)
+        return bound, parameters, plan
+
+    # These reads are not part of the execution that ANALYZE reports.
+    return call_with(OBSERVED_READS, None, lambda: wait(steps(), run.left_s, what="EXPLAIN"))
 
 
 def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:

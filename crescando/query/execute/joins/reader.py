@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Generator, Iterable, Sequence
+from typing import TypeVar
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
@@ -12,6 +13,11 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.query import UnshareableError
+
+T = TypeVar("T")
+
+Reading = Generator[Sequence[Request], Sequence[Pending], T]
+"""Yields batches of reads, and receives each when it is complete."""
 
 
 class Reader:
@@ -26,8 +32,10 @@ class Reader:
         self.floats, self.may_reuse = floats, dispatcher.reuse.is_on
         self._dispatcher, self.backend, self._snapshot = dispatcher, dispatcher.backend, snapshot
         self._owns_snapshot = False
-        self._sent: Sequence[Pending] = ()
+        self.sent: Sequence[Pending] = ()
         self.is_cancelled = False
+        self.batch_id = object()
+        """Identifies the next batch."""
 
     def nonce(self) -> int:
         """Return a new random int64."""
@@ -47,7 +55,7 @@ class Reader:
         sent = [Pending(is_concurrent=True) for _ in requests]
         if sent:
             (self._snapshot.submit if self._snapshot else self.backend.submit_batch)(requests, sent)
-        self._sent = sent
+        self.sent, self.batch_id = sent, object()
         if self.is_cancelled:
             self.cancel(sent)
         return sent
@@ -58,6 +66,16 @@ class Reader:
         yield from reversed(sent)  # The last usually completes last, so one wait suffices.
         return sent
 
+    def perform(self, reading: Reading[T]) -> Steps[T]:
+        """Send each batch of a `Reading`, and return its result."""
+        try:
+            requests = next(reading)
+            while True:
+                requests = reading.send((yield from self.read(requests)))
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+
     def cancel(self, sent: Iterable[Pending]) -> None:
         """Cancel some reads."""
         if waiting := tuple(each for each in sent if not each.done()):
@@ -66,7 +84,7 @@ class Reader:
     def cancel_all(self) -> None:
         """Cancel the reads in flight, and all later ones."""
         self.is_cancelled = True
-        self.cancel(self._sent)
+        self.cancel(self.sent)
 
     def close(self) -> None:
         """Release the snapshot that `pin` has taken."""

@@ -1,135 +1,52 @@
 """A round sends the joins that `scheduler` has collected as one batch, in which equal requests occur once.
 
-No write lies between them, so storage executes them on one snapshot and as a team. If a storage
-process refuses them because it lacks rows, they are sent again with `copies`.
+No write lies between them, so storage executes them on one snapshot and as a team. If storage
+processes lack rows, the joins are `distributed`, and take their steps together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from crescando._clock import time
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.merge import Finish, count_answer
+from crescando.client.execution.merge import Finish
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.guard import GUARD
-from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.relations import JoinRefusedError, Lack
-from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape, encode_parameters
+from crescando.engine.statement.shape import encode_parameters
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import Request
-from crescando.query.execute.joins.copies import LARGE_BYTES, Copies
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query.execute.joins.copies import LARGE_BYTES
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.joins.reader import Reader
+from crescando.query.execute.joins.reader import Reader, Reading
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues
-from crescando.schema import TableSchema
-from crescando.types import FULL_RING
+from crescando.types import FULL_RING, Scope
 
 if TYPE_CHECKING:
     from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
-
-CHOICE_S = 5.0
-"""How long a session relies on the sizes of tables, and on a refusal that showed that rows are elsewhere."""
-
-RENEWAL_S = 0.5
-"""How long the other reads that skip the log rely on expired sizes, while one counts the rows again."""
+    from crescando.query.execute.joins.distributed.execution import Execution
 
 ATTEMPTS = 4
-"""Batches with copies after which a join runs in DuckDB. Each may reach other replicas."""
+"""Refusals after which a join is cut instead. Each attempt may reach other replicas."""
+
+CONCURRENT_BYTES = 64 << 20
+"""The bytes that the distributed joins of a round may move at a time."""
 
 _LACKS = Lack.NOT_LOCAL, Lack.NOT_SHARED, Lack.NOT_STORED
 """The refusals that ask for copies, from the fewest tables to the most."""
 
-_COUNT = (Aggregate("count", None, "n"),)
-
-
-class JoinStatistics:
-    """What a session has learned about the tables that it joins. A race only repeats a read."""
-
-    def __init__(self, local_size: Callable[[int], int | None] = lambda _: None) -> None:
-        self.copies = Copies()
-        self.local_size = local_size
-        """Returns the row count of a table, if that needs no read."""
-        self._sizes: dict[int, tuple[int, float]] = {}
-        self._refusal, self._renewing_s = (Lack.NOT_LOCAL, 0.0), 0.0
-
-    @staticmethod
-    def of(session: Dispatcher) -> JoinStatistics:
-        """Return the instance that a session uses."""
-        root = session.root
-        if JoinStatistics not in root.shared:
-            new = JoinStatistics(root.backend.approximate_rows) if root.has_replica else JoinStatistics()
-            root.shared.setdefault(JoinStatistics, new)
-        found: JoinStatistics = root.shared[JoinStatistics]
-        return found
-
-    def sizes(self, reader: Reader, schemas: Iterable[TableSchema]) -> Steps[dict[int, int]]:
-        """Return the recent row counts of tables, by id."""
-        now_s = time.monotonic()
-        known = self._recent_sizes(now_s)
-        unknown = []
-        for schema in schemas:
-            if schema.id in known and now_s < known[schema.id][1]:
-                continue
-            if (size := self.local_size(schema.id)) is None:
-                unknown.append(schema)
-            else:
-                known[schema.id] = size, now_s + CHOICE_S
-        shapes = [Shape(Kind.READ, each.id, each.version, aggregates=_COUNT) for each in unknown]
-        sent = yield from reader.read(
-            [Request(x, (), ranges_of_table(y), schema=y) for x, y in zip(shapes, unknown, strict=True)]
-        )
-        if sent:
-            for schema, each in zip(unknown, sent, strict=True):
-                known[schema.id] = count_answer(each.result()), now_s + CHOICE_S
-            self._sizes = known
-        return {table: size for table, (size, _) in known.items()}
-
-    def known_sizes(self, tables: Iterable[int]) -> dict[int, int] | None:
-        """Like `sizes`, but return None instead of reading. One caller at a time renews expired sizes."""
-        now_s, known, sizes = time.monotonic(), self._sizes, {}
-        for table in tables:
-            is_recent = table in known and now_s < known[table][1]
-            if not is_recent and (size := self.local_size(table)) is not None:
-                known = self._sizes = {**self._recent_sizes(now_s), table: (size, now_s + CHOICE_S)}
-            if table not in known:
-                return None
-            if now_s >= max(known[table][1], self._renewing_s):
-                self._renewing_s = now_s + RENEWAL_S
-                return None
-            sizes[table] = known[table][0]
-        return sizes
-
-    def _recent_sizes(self, now_s: float) -> dict[int, tuple[int, float]]:
-        return {table: entry for table, entry in self._sizes.copy().items() if now_s < entry[1] + CHOICE_S}
-
-    def note_refusal(self, reason: Lack) -> None:
-        """Remember why a storage process has refused a join."""
-        self._refusal = reason, time.monotonic() + CHOICE_S
-
-    @property
-    def expects_copies(self) -> bool:
-        """Whether a storage process has recently lacked rows."""
-        return time.monotonic() < self._refusal[1]
-
-    def remote_tables(self, bound: BoundJoin) -> set[int]:
-        """Return the tables of a join that are expected to need copies."""
-        reason, _ = self._refusal
-        if not self.expects_copies:
-            return set()
-        if reason == Lack.NOT_STORED:
-            return set(bound.schemas) - {bound.shape.table}
-        placement = bound.plan.placement
-        return placement.remote if reason == Lack.NOT_SHARED else placement.remote - placement.references
+_Result = tuple[ReadOutcome, tuple[str, ...]]
+"""The outcome of a join, and its warnings."""
 
 
 @dataclass(eq=False, slots=True)
@@ -138,6 +55,8 @@ class JoinStatement:
 
     template: JoinTemplate
     values: ParamValues
+    may_be_cut: bool = False
+    """Whether its fallback reads fragments, which may move fewer bytes than copies."""
     outcome: Answer | Exception | None = None
     """Set by its round, or by a cancellation."""
 
@@ -147,12 +66,30 @@ class _RoundRead:
     bound: BoundJoin
     parameters: tuple[Any, ...]
     statements: list[tuple[JoinStatement, Finish[Answer]]] = field(default_factory=list)
-    sent: Pending | None = None
-    warnings: tuple[str, ...] = ()
+    sent: Sequence[Pending] = ()
+    """Its part of the latest batch."""
+    refusal: Lack | None = None
 
     @property
     def is_wanted(self) -> bool:
         return any(each.outcome is None for each, _ in self.statements)
+
+    def fail(self, error: Exception) -> None:
+        for each, _ in self.statements:
+            each.outcome = error if each.outcome is None else each.outcome
+
+    def advance(self, reading: Reading[_Result], is_started: bool) -> Sequence[Request]:
+        """Return its next requests, or none once it has ended."""
+        sent, self.sent = self.sent, ()
+        try:
+            return reading.send(sent) if is_started else next(reading)
+        except StopIteration as stop:
+            _finish(self, *stop.value)
+        except JoinRefusedError as error:
+            self.refusal = error.lack
+        except Exception as error:  # noqa: BLE001  # The waiters receive it.
+            self.fail(error)
+        return ()
 
 
 class JoinRound:
@@ -173,7 +110,7 @@ class JoinRound:
             self._reader.cancel_all()
             self._end_copying()
         else:
-            self._reader.cancel(x.sent for x in self._reads if x.sent is not None and not x.is_wanted)
+            self._reader.cancel(sent for x in self._reads if not x.is_wanted for sent in x.sent)
 
     def steps(self) -> Steps[None]:
         """Set and publish the outcome of every statement."""
@@ -201,22 +138,20 @@ class JoinRound:
         }
         sizes = yield from self._statistics.sizes(self._reader, schemas.values())
         self._bind(sizes)
-        reads, is_repeated = self._reads, False
         for _ in range(ATTEMPTS + 1):
-            if not (reads := [each for each in reads if each.is_wanted]):
+            if not (reads := [each for each in self._reads if each.is_wanted]):
                 return
-            sent = self._reader.send((yield from self._requests(reads, sizes, resends=is_repeated)))
-            for read, pending in zip(reads, sent, strict=True):
-                read.sent = pending
-            self.cancel_unwanted()
-            yield from reversed(sent)
-            refusals = {x.lack for each in sent if isinstance(x := each.exception(), JoinRefusedError)}
-            is_repeated = Lack.COPY_MISSING in refusals
-            for reason in filter(refusals.__contains__, _LACKS):
+            plain, executions = yield from self._plan(reads, sizes)
+            readings, n_bytes = dict(plain), 0.0
+            for read, execution in executions.items():
+                if n_bytes and n_bytes + execution.schedule.moved_bytes > CONCURRENT_BYTES:
+                    yield from self._perform(readings)
+                    readings, n_bytes = {}, 0.0
+                readings[read] = self._distributed(execution)
+                n_bytes += execution.schedule.moved_bytes
+            yield from self._perform(readings)
+            for reason in filter({each.refusal for each in reads}.__contains__, _LACKS):
                 self._statistics.note_refusal(reason)
-            for read, pending in zip(reads, sent, strict=True):
-                if not isinstance(pending.exception(), JoinRefusedError):
-                    _finish(read, pending)
 
     def _bind(self, sizes: dict[int, int]) -> None:
         reads: dict[Hashable, _RoundRead] = {}
@@ -225,7 +160,6 @@ class JoinRound:
         for each in self.statements:
             try:
                 bound, parameters, finish = each.template.bind(each.values, sizes)
-                self._statistics.remote_tables(bound)  # An invalid join must fail alone.
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 each.outcome = each.outcome or error
                 continue
@@ -236,46 +170,74 @@ class JoinRound:
             reads.setdefault(key, _RoundRead(shapes[bound], parameters)).statements.append((each, finish))
         self._reads = list(reads.values())
 
-    def _requests(
-        self, reads: Sequence[_RoundRead], sizes: dict[int, int], *, resends: bool
-    ) -> Steps[list[Request]]:
-        """Return the request of each read. The first of a shape carries the copies that may be missing."""
-        requests, n_bytes, bytes_max = [], 0, self._reader.backend.request_bytes_max
-        is_divided = bool(self._reader.backend.borders())
-        shapes: dict[BoundJoin, tuple[JoinShape, tuple[Any, ...]]] = {}
-        for each in reads:
-            schemas, sent = each.bound.schemas, list[Any]()
-            plain = each.bound.floating if self._reader.floats else each.bound.shape
-            is_untried = each.sent is None and self._reader.backend.is_partitioned
-            local = each.bound.local_ranges(each.parameters) if is_untried else ()
-            if each.bound not in shapes and not local:
-                shapes[each.bound] = plain, ()
-                if remote := tuple(sorted(self._statistics.remote_tables(each.bound))):
-                    yield from self._begin_copying()
-                    wanted = {table: sizes[table] for table in remote}
-                    of_shape = [other for other in reads if other.bound is each.bound]
-                    warnings = self._statistics.copies.warnings(each.bound.plan, wanted)
-                    for other in of_shape:
-                        other.warnings = warnings
-                    executions = [other.parameters for other in of_shape]
-                    copies = self._statistics.copies.current(
-                        self._reader, each.bound.plan, wanted, executions
-                    )
-                    for copy in (yield from copies):
-                        data = copy.data if resends or not copy.is_sent else None
-                        sent += copy.token, data
-                        n_bytes += len(data or b"")
-                        copy.is_sent = True
-                    tokens = tuple(x for token in sent[::2] for x in (token, None))
-                    shapes[each.bound] = each.bound.with_copies(remote), tokens
-            shape, tokens = (plain, ()) if local else shapes[each.bound]
-            parameters = *each.parameters, *(sent or tokens)
-            ranges = local or (each.bound.ranges(each.parameters) if is_divided else (FULL_RING,))
-            request = Request(shape, parameters, ranges, schema=schemas[shape.table])
-            requests.append(request if are_short(parameters) else checked_size(request, bytes_max))
-        if n_bytes < LARGE_BYTES:
+    def _plan(
+        self, reads: Sequence[_RoundRead], sizes: dict[int, int]
+    ) -> Steps[tuple[dict[_RoundRead, Reading[_Result]], dict[_RoundRead, Execution]]]:
+        """Return the reads that are sent as they were bound, and the executions of the others."""
+        plain: dict[_RoundRead, Reading[_Result]] = {}
+        distributed: dict[BoundJoin, list[_RoundRead]] = {}
+        for read in reads:
+            try:
+                is_untried = read.refusal is None and self._reader.backend.is_partitioned
+                local = read.bound.local_ranges(read.parameters) if is_untried else ()
+                if local or not self._statistics.is_distributed(self._reader, read.bound, sizes):
+                    plain[read] = self._plain(read, local)
+                else:
+                    distributed.setdefault(read.bound, []).append(read)
+            except Exception as error:  # noqa: BLE001  # An invalid join must fail alone.
+                read.fail(error)
+        executions: dict[_RoundRead, Execution] = {}
+        for of_shape in distributed.values():
+            executions |= (found := (yield from self._executions(of_shape, sizes)))
+            plain |= {x: self._plain(x, ()) for x in of_shape if x.is_wanted and x not in found}
+        if executions and sum(each.planned_bytes for each in executions.values()) < LARGE_BYTES:
             self._end_copying()
-        return requests
+        return plain, executions
+
+    def _executions(
+        self, reads: Sequence[_RoundRead], sizes: dict[int, int]
+    ) -> Steps[dict[_RoundRead, Execution]]:
+        """Prepare the reads of one shape. The result is empty if they need no copies after all."""
+        reader, distributor, first = self._reader, self._statistics.distributor, reads[0]
+        plan = yield from distributor.plan(
+            reader, first.bound, first.parameters, sizes, self._statistics.lack
+        )
+        for statement, _ in (each for read in reads for each in read.statements):
+            if statement.may_be_cut and statement.outcome is None and plan.prefers_fragments:
+                statement.outcome = UnshareableError("its fragments move fewer bytes")
+        if not (plan.needs_copies and any(each.is_wanted for each in reads)):
+            return {}
+        yield from self._begin_copying()
+        plan, copies = yield from distributor.with_copies(reader, plan)
+        return {x: plan.execution(reader, x.parameters, copies) for x in reads if x.is_wanted}
+
+    def _plain(self, read: _RoundRead, local: Scope) -> Reading[_Result]:
+        bound, backend = read.bound, self._reader.backend
+        ranges = local or (bound.ranges(read.parameters) if backend.borders() else (FULL_RING,))
+        shape = bound.floating if self._reader.floats else bound.shape
+        request = Request(shape, read.parameters, ranges, schema=bound.schemas[shape.table])
+        if not are_short(read.parameters):
+            checked_size(request, backend.request_bytes_max)
+        (sent,) = yield [request]
+        return sent.result(), ()
+
+    def _distributed(self, execution: Execution) -> Reading[_Result]:
+        outcome = yield from execution.outcome()
+        return outcome, self._statistics.distributor.note_execution(execution)
+
+    def _perform(self, readings: dict[_RoundRead, Reading[_Result]]) -> Steps[None]:
+        """Send the next requests of all reads as one batch, until each has ended."""
+        is_started = False
+        while readings:
+            batches = {x: x.advance(y, is_started) for x, y in readings.items() if x.is_wanted}
+            readings = {read: readings[read] for read, requests in batches.items() if requests}
+            sent = self._reader.send([each for requests in batches.values() for each in requests])
+            own, is_started = iter(sent), True
+            for read in readings:
+                read.sent = list(islice(own, len(batches[read])))
+            if sent:
+                self.cancel_unwanted()
+            yield from reversed(sent)
 
     def _begin_copying(self) -> Steps[None]:
         """Wait for a turn, and only then take the snapshot, so that a waiting round retains nothing."""
@@ -295,15 +257,15 @@ def _check_wanted(statement: JoinStatement) -> None:
         raise statement.outcome
 
 
-def _finish(read: _RoundRead, sent: Pending) -> None:
+def _finish(read: _RoundRead, outcome: ReadOutcome, warnings: tuple[str, ...]) -> None:
     for statement, finish in read.statements:
         if statement.outcome is None:
             try:
                 # A caller that runs its own round has a guard, which also knows its deadline.
                 if GUARD.get():
-                    answer = finish(sent.result())
+                    answer = finish(outcome)
                 else:
-                    answer = ClientGuard(partial(_check_wanted, statement)).run(finish, sent.result())
-                statement.outcome = replace(answer, warnings=read.warnings) if read.warnings else answer
+                    answer = ClientGuard(partial(_check_wanted, statement)).run(finish, outcome)
+                statement.outcome = replace(answer, warnings=warnings) if warnings else answer
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 statement.outcome = error

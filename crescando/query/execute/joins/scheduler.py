@@ -38,7 +38,8 @@ from crescando.protocol.requests import Request
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinRound, JoinStatement, JoinStatistics
+from crescando.query.execute.joins.rounds import JoinRound, JoinStatement
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.types import FULL_RING
 
@@ -198,7 +199,7 @@ class JoinScheduler:
         )
         bound, parameters, finish = template.bind(statement.values, sizes)
         local = bound.local_ranges(parameters) if reader.backend.is_partitioned else ()
-        if not local and self._statistics.remote_tables(bound):
+        if not local and self._statistics.needs_copies(reader, bound):
             raise UnshareableError
         shape = bound.plan.shape
         ranges = local or (bound.ranges(parameters) if reader.backend.is_partitioned else (FULL_RING,))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -10,15 +12,16 @@ from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import with_warnings
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.futures.waiting import wait
+from crescando.client.futures.waiting import Steps, wait
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.statement.shape import Aggregate
+from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request
-from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinStatistics
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.joins.transactions import inputs_of
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
@@ -42,20 +45,18 @@ def stream_join(
     plan, is_partitioned = bound.plan, home.backend.is_partitioned
     if is_partitioned and bound.local_ranges(parameters):
         return None
-    remote = {table: sizes[table] for table in sorted(statistics.remote_tables(bound))}
     ranges = bound.ranges(parameters) if home.backend.borders() else (FULL_RING,)
+    warnings: list[str] = []
 
     def make_request(snapshot: Snapshot) -> Request:
         request = Request(plan.shape, parameters, ranges, schema=template.schemas[plan.shape.table])
         reader = Reader(home, snapshot)
-        if remote:
-            copies = wait(
-                statistics.copies.current(reader, plan, remote, [parameters]), run.left_s, what=_WHAT
-            )
-            sent = [part for each in copies for part in (each.token, each.data)]
-            request = replace(
-                request, shape=bound.with_copies(tuple(remote)), parameters=(*parameters, *sent)
-            )
+        if statistics.needs_copies(reader, bound):
+            try:
+                steps = _with_copies(reader, statistics, bound, parameters, sizes)
+                request, warnings[:] = wait(steps, run.left_s, what=_WHAT)
+            finally:
+                reader.cancel(reader.sent)
         checked_size(request, home.backend.request_bytes_max)
         if any(any(fallible_parts(term)) for each in plan.relations for term in each.terms()):
             _try_conditions(reader, request, run)
@@ -65,9 +66,26 @@ def stream_join(
     assumed = [table for table, _ in plan.shape.assumed]
     stream = open_stream(run, catalog, schemas, make_request, inputs, needs_all=needs_all, assumed=assumed)
     stream = finished(stream, finish, needs_all=needs_all)
-    if stream is not None and (warnings := statistics.copies.warnings(plan, remote)):
-        return stream.mapped(lambda page: with_warnings(page, warnings))
+    if stream is not None and warnings:
+        return stream.mapped(lambda page: with_warnings(page, tuple(warnings)))
     return stream
+
+
+def _with_copies(
+    reader: Reader,
+    statistics: JoinStatistics,
+    bound: BoundJoin,
+    parameters: tuple[Any, ...],
+    sizes: Mapping[int, int],
+) -> Steps[tuple[Request, tuple[str, ...]]]:
+    """Perform all but the last step of a distributed join; return the read of that step, and the warnings."""
+    distributor = statistics.distributor
+    plan = yield from distributor.plan(reader, bound, parameters, sizes, statistics.lack)
+    plan, copies = yield from distributor.with_copies(reader, plan)
+    execution = plan.execution(reader, parameters, copies)
+    if (request := (yield from reader.perform(execution.final_request()))) is None:
+        raise StatementError("a join that runs in passes cannot be read in pages")
+    return request, distributor.note_execution(execution)
 
 
 def _try_conditions(reader: Reader, request: Request, run: StatementRun) -> None:

@@ -1,4 +1,4 @@
-"""A join copies only the rows that it can use of a table that keeps changing."""
+"""Whole copies of tables: when they are kept, and what they hold up."""
 
 import gc
 from unittest.mock import Mock
@@ -9,55 +9,14 @@ import crescando
 from crescando.engine.scan.joins.reads import TableCopy
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.query.execute.joins import copies
+from crescando.query.execute.joins.distributed import distributor
 from crescando.roles.client.reads import pinned
-from tests.scale import scaled
-from tests.sql import joins
 from tests.sql.paths import duckdb_runs
-
-SUM = "SELECT count(*), sum(n) FROM f JOIN d ON f.k = d.k WHERE tag = ?"
-
-
-@pytest.fixture(autouse=True)
-def filters_small_tables(monkeypatch):
-    monkeypatch.setattr(copies, "FILTERED_ROWS_MIN", 0)
-    monkeypatch.setattr(copies, "QUIET_S", 600)
-    monkeypatch.setattr(copies, "BOUNDED_ROWS_MIN", 0)
-
-
-def test_a_changing_table_is_copied_without_the_rows_that_no_join_uses(monkeypatch):
-    monkeypatch.setattr(copies, "encode_copy", encoded := Mock(wraps=copies.encode_copy))
-    expected = [[(25, 1200)], [(50, 2475)], [(0, None)]]
-    twice = "SELECT count(*) FROM f JOIN d a USING (k) JOIN d b ON b.k = f.k + 1 WHERE a.tag = 'a'"
-    with crescando.open(storages=2, timeout_s=120) as store, duckdb_runs() as duckdb:
-        store.sql("CREATE TABLE f (id INT PRIMARY KEY, k INT, n INT)")
-        store.sql("CREATE TABLE d (id INT PRIMARY KEY, k INT, tag TEXT)")
-        store.table("f").insert([(n, n % 4, n) for n in range(100)]).result()
-        store.sql("INSERT INTO d VALUES (0, 0, 'a'), (1, 1, 'b'), (2, 2, 'a')")
-        store.sql(SUM, ("a",))
-        store.sql("UPDATE d SET tag = 'b' WHERE id = 2")
-
-        assert [store.sql(SUM, (tag,)).rows() for tag in "abc"] == expected
-        assert [len(each.args[1][0]) for each in encoded.call_args_list] == [3, 1, 2, 0]
-        handles = [store.sql_nowait(SUM, (tag,)) for tag in "abc"]
-        assert [each.result().rows() for each in handles] == expected
-        assert store.sql(f"{twice} AND b.tag = 'b'").rows() == store.sql(twice).rows() == [(25,)]
-    assert not duckdb.called
-
-
-def test_generated_joins_agree_on_copies_of_selected_rows(monkeypatch):
-    monkeypatch.setattr(copies, "CACHE_BYTES", 0)
-    monkeypatch.setattr(copies.Copies, "_is_changing", lambda *_: True)
-    n = scaled(4, 1000)
-    counts, differences = joins.compare(range(5000, 5000 + n), storages=3)
-
-    assert not differences, "\n".join(differences)
-    assert counts["shared"] > 0.5 * n
 
 
 @pytest.fixture
 def store(monkeypatch):
-    monkeypatch.setattr(copies, "CACHE_BYTES", 0)
-    monkeypatch.setattr(copies.Copies, "_is_changing", lambda *_: True)
+    monkeypatch.setattr(distributor, "KEPT_ROWS", 0)
     with crescando.open(storages=2, timeout_s=120) as store, duckdb_runs() as duckdb:
         for name in "parents", "children":
             store.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, k BIGINT)")
@@ -66,12 +25,20 @@ def store(monkeypatch):
     assert not duckdb.called
 
 
-def test_the_keys_of_a_filtered_table_bound_the_copy_that_they_look_up(store, monkeypatch):
-    monkeypatch.setattr(copies, "encode_copy", encoded := Mock(wraps=copies.encode_copy))
-    query = "SELECT count(c.id) FROM parents p LEFT JOIN children c ON c.k = p.k WHERE p.id < ?"
+def test_a_table_is_copied_whole_only_while_it_does_not_change(store, monkeypatch):
+    def n_whole_copies(change):
+        read.reset_mock()
+        for n in range(30):
+            store.sql(f"UPDATE {change} SET k = k WHERE id = 5")
+            query = "SELECT count(*) FROM parents p JOIN children c ON c.id = p.k WHERE c.k > ?"
+            assert store.sql(query, (n,)).rows() == [(19_996 - 4 * n,)]
+        return read.call_count
 
-    assert [store.sql(query, (end,)).rows() for end in (10, 2)] == [[(16,)], [(0,)]]
-    assert [len(each.args[1][0]) for each in encoded.call_args_list] == [8, 0]
+    monkeypatch.setattr(copies, "whole_table", read := Mock(wraps=copies.whole_table))
+    store.sql("INSERT INTO parents SELECT id + 20000, NULL FROM parents")
+
+    assert n_whole_copies("parents") == 1
+    assert n_whole_copies("children") == 0
 
 
 def test_concurrent_copies_are_sent_within_the_window(store, monkeypatch):

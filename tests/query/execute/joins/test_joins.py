@@ -20,7 +20,7 @@ from crescando.errors import (
     UnknownColumnError,
 )
 from crescando.query import executor
-from crescando.query.execute.joins import copies, rounds, scheduler
+from crescando.query.execute.joins import copies, scheduler, statistics
 from tests.scale import full_only, scaled
 from tests.sql import joins
 from tests.sql.paths import duckdb_runs, in_duckdb
@@ -37,7 +37,7 @@ def cluster():
 
 @pytest.fixture
 def store(cluster, request, monkeypatch):
-    monkeypatch.setattr(rounds, "CHOICE_S", 600)
+    monkeypatch.setattr(statistics, "CHOICE_S", 600)
     with cluster.session(request.node.originalname) as session:
         session.sql("DROP TABLE IF EXISTS f, d")
         session.sql("CREATE TABLE f (id INT PRIMARY KEY, k INT, n INT)")
@@ -100,6 +100,7 @@ def test_a_table_is_sent_once_per_version(store, duckdb, monkeypatch):
     assert (read.call_count, received.call_count, duckdb.called) == (2, 4, False)
 
 
+@pytest.mark.real_thresholds
 def test_a_copy_that_a_process_has_dropped_is_sent_again(store, duckdb):
     store.sql(SUM, ("a",))
     store.sql("CREATE TABLE dropped (k INT)")
@@ -108,6 +109,7 @@ def test_a_copy_that_a_process_has_dropped_is_sent_again(store, duckdb):
     assert (store.sql(SUM, ("b",)).rows(), duckdb.called) == ([(50, 2475)], False)
 
 
+@pytest.mark.real_thresholds
 @pytest.mark.parametrize(
     ("query", "expected", "n_copies"),
     [

@@ -1,4 +1,4 @@
-"""Finds the comparisons through which the result of one part of a plan can restrict the read of another.
+"""Finds the edges for `execute.transfer`: comparisons by which one part of a cut can restrict another.
 
 The remainder still evaluates each comparison, so a read may return any superset of the rows that can satisfy
 it. Each filter leaves the statement's result unchanged, so they can be applied in any order.
