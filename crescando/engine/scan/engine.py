@@ -72,7 +72,7 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.prepared import PreparedShape
-from crescando.engine.scan.programs.states import TableStates
+from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
@@ -488,6 +488,20 @@ class ScanEngine(OldEngineMethods):
         """Let a reader see a version of a table."""
         table = self._tables[version.schema.id] = version.snapshot.table
         self._ranges, self._versions.stamps[version.schema.id] = table.ranges, version.stamp
+
+    def _borrow(self, version: ScanVersion, live: ScanTable, state: TableState) -> None:
+        """Let a reader begin joins on another engine's state of a table, until `_detach` is called."""
+        table = version.schema.id
+        self._tables[table], self._programs.states.current[table] = live, state
+        self._ranges, self._versions.stamps[table] = live.ranges, version.stamp
+
+    def _detach(self, table: int) -> None:
+        self._tables.pop(table, None)
+        self._programs.states.current.pop(table, None)
+
+    def _state_of(self, live: ScanTable) -> TableState:
+        states = self._programs.states
+        return states.current.get(live.schema.id) or states.open(live)
 
     def _before_change(self, table: int | None = None) -> None:
         """Prepare deferred reads and pins for a change that is not an ordinary write."""

@@ -12,7 +12,8 @@ those results, so it counts as the memory of queries, not as stored rows; see `r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, cast
 
@@ -24,6 +25,7 @@ from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
 from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
+from crescando.engine.scan.programs.states import TableState
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
 from crescando.engine.statement.shape import JoinShape, Operation, Shape
@@ -41,6 +43,10 @@ class SnapshotReader(Protocol):
     _generations: Generations
 
     def _attach(self, version: ScanVersion) -> None: ...
+
+    def _borrow(self, version: ScanVersion, live: ScanTable, state: TableState) -> None: ...
+
+    def _detach(self, table: int) -> None: ...
 
     def _begin_join(self, read: Operation, sink: RowSink) -> Execution: ...
 
@@ -76,6 +82,11 @@ class ScanVersion(TableVersion):
     def is_streamed(self) -> bool:
         """Whether all its pins are streamed."""
         return self.n_streamed == self.n_pins
+
+    @property
+    def live(self) -> ScanTable | None:
+        """The live table, while that is still this version and no snapshot has been needed."""
+        return self._source if isinstance(self._source, ScanTable) else None
 
     def freeze(self) -> None:
         if isinstance(self._source, ScanTable):
@@ -127,6 +138,8 @@ class PinSource(Protocol):
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception: ...
 
     def _new_reader(self) -> SnapshotReader: ...
+
+    def _state_of(self, live: ScanTable) -> TableState: ...
 
 
 class ScanPin:
@@ -206,9 +219,27 @@ class ScanPin:
         begin = partial(self._attached(self._engine._new_reader(), [shape])._begin_join, operation)
         return JoinPinnedRead(shape, begin, self.weigh(shape.table, operation.scope)[0])
 
-    def _reader_of_joins(self, shapes: Sequence[JoinShape]) -> SnapshotReader:
-        self._join_reader = self._join_reader or self._engine._new_reader()
-        return self._attached(self._join_reader, shapes)
+    @contextmanager
+    def _reader_of_joins(self, shapes: Sequence[JoinShape]) -> Iterator[SnapshotReader]:
+        """Yield the engine that begins some joins.
+
+        A table that has not changed since the pin lends its present state, which a join retains by itself.
+        That spares a snapshot, and everything that the live engine has already derived from the table.
+        """
+        reader = self._join_reader = self._join_reader or self._engine._new_reader()
+        borrowed = []
+        try:
+            for table in {x for each in shapes for x in each.checked_tables} & self._versions.keys():
+                version = self._versions[table]
+                if (live := version.live) is None:
+                    reader._attach(version)
+                else:
+                    borrowed.append(table)
+                    reader._borrow(version, live, self._engine._state_of(live))
+            yield reader
+        finally:
+            for table in borrowed:
+                reader._detach(table)
 
     def _attached(self, reader: SnapshotReader, shapes: Sequence[JoinShape]) -> SnapshotReader:
         for table in {x for each in shapes for x in each.checked_tables} & self._versions.keys():
@@ -232,6 +263,8 @@ class ScanPin:
 
     def is_brief(self, reads: Sequence[DataEntry]) -> bool:
         """Whether a few reads should take only milliseconds; see `ScanEngine.is_brief`."""
+        if any(isinstance(each.shape, JoinShape) for each in reads):
+            return False
         return all(self._reader(table).is_brief(own) for table, own in _by_table(reads).items())
 
     def _execute(
@@ -243,10 +276,8 @@ class ScanPin:
             results += self._engine._new_reader().execute(others, cancelled)  # It has no tables.
         if joins := [each for each in reads if isinstance(each.shape, JoinShape)]:
             reads = [each for each in reads if not isinstance(each.shape, JoinShape)]
-            reader = self._reader_of_joins([cast("JoinShape", each.shape) for each in joins])
-            results += (
-                reader.execute_or_defer(joins, cancelled) if defers else reader.execute(joins, cancelled)
-            )
+            with self._reader_of_joins([cast("JoinShape", each.shape) for each in joins]) as reader:
+                results += (reader.execute_or_defer if defers else reader.execute)(joins, cancelled)
         for table, own in _by_table(reads).items():
             reader = self._reader(table)
             results += reader.execute_or_defer(own, cancelled) if defers else reader.execute(own, cancelled)

@@ -13,6 +13,7 @@ from typing import Literal
 import msgspec
 import numpy as np
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import (
     Aggregate,
@@ -60,6 +61,8 @@ class JoinRefusedError(PluginError):
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
 
 _WITH_COLUMNS = Shape(Kind.INSERT, 0, 0)
+
+_NARROW = DataType.INT8, DataType.INT16, DataType.INT32
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, tag="t"):
@@ -263,10 +266,24 @@ class Placement:
 
 
 def encode_copy(column_ids: Sequence[int], columns: Sequence[Column]) -> bytes:
-    """Encode the columns of a copy."""
-    return encode_parameters(
-        _WITH_COLUMNS, (Column(DataType.INT64, np.array(column_ids, np.int64)), *columns)
-    )
+    """Encode the columns of a copy. Each that is stored as integers has the narrowest type for its values."""
+    ids = Column(DataType.INT64, np.array(column_ids, np.int64))
+    return encode_parameters(_WITH_COLUMNS, (ids, *map(_narrowed, columns)))
+
+
+def is_narrowed(sent: DataType, kind: DataType) -> bool:
+    """Return whether `encode_copy` can send a column of one type as another."""
+    is_integral = not kind.is_textual and PHYSICAL[kind].kind == "i"
+    return is_integral and sent in _NARROW and PHYSICAL[sent].itemsize < PHYSICAL[kind].itemsize
+
+
+def _narrowed(column: Column) -> Column:
+    if len(column) and (kinds := [each for each in _NARROW if is_narrowed(each, column.type)]):
+        low, high = column.values.min(), column.values.max()
+        for kind in kinds:
+            if np.iinfo(PHYSICAL[kind]).min <= low and high <= np.iinfo(PHYSICAL[kind]).max:
+                return Column(kind, column.values.astype(PHYSICAL[kind]), column.valid)
+    return column
 
 
 def decode_copy(data: bytes) -> dict[int, Column]:

@@ -30,12 +30,16 @@ from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
+from crescando.types import RING_MAX
 
 if TYPE_CHECKING:
     from crescando.engine.scan.joins.entries import Entries
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
 """A key addresses its entry directly if its range is at most the first per row, plus the second."""
+
+_PARTITIONS_MAX = 4
+"""The keys of a partition are sparser than those of its table, which is allowed for up to this factor."""
 
 UNDECLARED_HASHED_ROWS_MAX = 1 << 20
 """A larger hash table is allocated only for the primary key, since other keys are rarely unique."""
@@ -253,7 +257,9 @@ def _empty_index(zone_map: ZoneMap, columns: tuple[int, ...], bytes_max: int) ->
     n_rows, (lows, highs) = zone_map.table.n_stored, zone_map.bounds(columns[0])
     low = int(lows.min(initial=KEY_MAX))
     span = max(int(highs.max(initial=KEY_MIN)) - low + 1, 0)
-    if len(columns) == 1 and span <= SPAN_PER_ROW * n_rows + SPAN_MIN:
+    n_positions = sum(each.high - each.low + 1 for each in zone_map.table.ranges)
+    n_partitions = 1 if zone_map.table.schema.is_reference else min(RING_MAX / n_positions, _PARTITIONS_MAX)
+    if len(columns) == 1 and span <= SPAN_PER_ROW * n_rows * max(n_partitions, 1) + SPAN_MIN:
         size, low = span + span // 4 + 64, max(low - span // 16, int(KEY_MIN))
         if 4 * size > bytes_max:
             return None

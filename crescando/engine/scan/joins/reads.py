@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import numpy as np
 
 from crescando.engine.base import Rows
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import validate_column
 from crescando.engine.expressions.values import Value, from_column, recode
@@ -17,7 +19,7 @@ from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
 from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import JoinRefusedError, Lack, decode_copy
+from crescando.engine.statement.relations import JoinRefusedError, Lack, decode_copy, is_narrowed
 from crescando.engine.statement.row_keys import with_row_key
 from crescando.engine.statement.shape import Column, Operation
 from crescando.engine.storage.table import ScanTable
@@ -42,7 +44,9 @@ class TableCopy:
         self._share = share
         for column, values in columns.items():
             definition = self._readable.column_by_id(column)
-            if definition is None or definition.type is not values.type:
+            if definition is None or not (
+                values.type is definition.type or is_narrowed(values.type, definition.type)
+            ):
                 raise TypeMismatchError(f"a copy of table {schema.name!r} has an unknown column")
             validate_column(definition.name, values)
         if len(set(map(len, columns.values()))) != 1:
@@ -63,12 +67,20 @@ class TableCopy:
         schema = TableSchema(self.schema.name, columns, "")
         table = ScanTable(schema, (FULL_RING,))
         zeros: I64 = np.zeros(self.n_rows, np.int64)
-        values = dict.fromkeys(table.key_ids, Value(DataType.INT64, zeros))
-        for column in wanted or self.columns:
-            value, dictionary = from_column(self.columns[column]), table.dictionaries.get(column)
-            values[column] = value if dictionary is None else recode(value, dictionary)
-        table.add_rows(zeros, values, zeros.view(np.uint64))
+        no_keys = Column(DataType.INT8, np.zeros(self.n_rows, np.int8))
+        values = dict.fromkeys(table.key_ids, _stored(no_keys, DataType.INT64))
+        for each in columns:
+            value, dictionary = _stored(self.columns[each.id], each.type), table.dictionaries.get(each.id)
+            values[each.id] = value if dictionary is None else recode(value, dictionary)
+        table.append(0, values, zeros.view(np.uint64))
         return table
+
+
+def _stored(column: Column, kind: DataType) -> Value:
+    """Return a column of a copy. Narrowed numbers are stored as they are, which spares encoding them."""
+    if column.type is kind:
+        return from_column(column)
+    return Value(kind, cast("Any", FrameOfReference(column.values, 0, 1, PHYSICAL[kind])), column.valid)
 
 
 class JoinReads:

@@ -123,7 +123,8 @@ class PreparedShape:
             self.facts.is_refreshed = self.reusing_share > (
                 REUSING_SHARE_MIN if self.facts.is_refreshed else 0.5
             )
-            route = Router(outline.methods, outline.filters, binding).route(outline.root)
+            previous = next((each.route for each in self.programs), None)
+            route = Router(outline.methods, outline.filters, binding, previous).route(outline.root)
         known = self.programs
         for program in known:
             if program.accepts(binding, route):

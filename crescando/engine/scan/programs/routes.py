@@ -28,6 +28,9 @@ REFRESHED_ROWS_MAX = 1 << 16
 _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
 """The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
+_INERTIA = 1.25
+"""A join changes its method only to save this factor, since it must then compile and may build an index."""
+
 _GUESSED_SHARE = 0.3
 """That of the groups which satisfy a predicate, until an execution has counted them."""
 
@@ -100,9 +103,16 @@ def stored_column(relation: Relation, term: object) -> ColumnRef | None:
 
 
 class Router:
-    """Chooses the route of one execution."""
+    """Chooses the route of one execution. `previous` is that of the latest program."""
 
-    def __init__(self, methods: Methods, filters: Mapping[int, TableFilter], binding: Binding) -> None:
+    def __init__(
+        self,
+        methods: Methods,
+        filters: Mapping[int, TableFilter],
+        binding: Binding,
+        previous: Route | None = None,
+    ) -> None:
+        self._previous = previous
         self._methods, self._unindexed = methods, binding.facts.unindexed
         self._is_refreshed = binding.facts.is_refreshed and binding.may_reuse
         self._sizes: dict[int, tuple[int, int, float]] = {}
@@ -170,6 +180,8 @@ class Router:
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
             is_filtered = inner.where is not None or inner.joins or inner.conditions
             scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
+            if self._previous is not None:
+                scanning *= _INERTIA if number in self._previous.in_place else 1 / _INERTIA
             evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
             is_cheaper = not is_filtered or _IN_PLACE * n_rows + evaluating < scanning
             if (

@@ -37,7 +37,7 @@ from crescando.protocol.requests import Request
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
-from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed
@@ -250,12 +250,15 @@ class JoinTemplate:
 
         Reference tables count as the smaller ones, and `values` as typical.
         """
-        if self._gathers is None:
+        if self._gathers is None and self._starts_from_groups():
             sizes = {x: ASSUMED_ROWS // (4 if y.is_reference else 1) for x, y in self.schemas.items()}
             bound, parameters, _ = self.bind(ParamValues(values), sizes)
             stays = bound.plan.placement.is_divisible or self.schemas[bound.shape.table].is_reference
             self._gathers = not (stays or bound.local_ranges(parameters))
-        return self._gathers
+        return bool(self._gathers)
+
+    def _starts_from_groups(self) -> bool:
+        return any(each.kind == "inner" and isinstance(each.source, Body) for each in self.query.tables)
 
     def _add_sort_keys(self) -> None:
         known = list(map(identity_of, self._outputs))

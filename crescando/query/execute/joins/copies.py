@@ -108,15 +108,16 @@ class Copies:
     def current(
         self, reader: Reader, schemas: Sequence[TableSchema], is_wanted: Callable[[int], bool]
     ) -> Steps[dict[int, Copy]]:
-        """Return copies with the columns of some definitions, as the reader's snapshot has them.
+        """Pin a reader, and return copies with the columns of some definitions, as its snapshot has them.
 
         A table that must be read is omitted unless it still `is_wanted` once its stamps are known.
         """
-        sent = yield from reader.read([stamp_request(each, reader.nonce()) for each in schemas])
-        found: dict[int, Copy] = {}
+        found = yield from self._pin(reader, schemas)
+        unknown = [each for each in schemas if each.id not in found]
+        sent = yield from reader.read([stamp_request(each, reader.nonce()) for each in unknown])
         missing: dict[TableSchema, _Version] = {}
-        for schema, each in zip(schemas, sent, strict=True):
-            version = self._histories[schema.id].version(stamps_of(each.result()), each.result().position)
+        for schema, each in zip(unknown, sent, strict=True):
+            version = self._version(schema, each.result())
             if (copy := self._entries.get(schema)) is not None and copy.version.equals(version):
                 found[schema.id] = self._kept(schema, copy)
             elif is_wanted(schema.id):
@@ -128,6 +129,22 @@ class Copies:
             move.add_received(each.result())
             note_moves([move])
         return found
+
+    def _pin(self, reader: Reader, schemas: Sequence[TableSchema]) -> Steps[dict[int, Copy]]:
+        """Return the copies that precede a new snapshot, and whose tables are still unchanged after it."""
+        kept = {schema: copy for schema in schemas if (copy := self._entries.get(schema)) is not None}
+        sent, found = (yield from reader.pin([stamp_request(each, reader.nonce()) for each in kept])), {}
+        assert reader.snapshot is not None
+        for (schema, copy), each in zip(kept.items(), sent, strict=False):
+            later = self._version(schema, each.result())
+            if copy.version.position <= reader.snapshot.position <= later.position and copy.version.equals(
+                later
+            ):
+                found[schema.id] = self._kept(schema, copy)
+        return found
+
+    def _version(self, schema: TableSchema, outcome: ReadOutcome) -> _Version:
+        return self._histories[schema.id].version(stamps_of(outcome), outcome.position)
 
     def is_changing(self, table: int) -> bool:
         """Return whether a recent join has found a table changed."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Sequence
+from contextlib import closing
 from typing import TypeVar
 
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
@@ -30,7 +31,7 @@ class Reader:
         self, dispatcher: Dispatcher, snapshot: Snapshot | None = None, *, floats: bool = False
     ) -> None:
         self.floats, self.may_reuse = floats, dispatcher.reuse.is_on
-        self._dispatcher, self.backend, self._snapshot = dispatcher, dispatcher.backend, snapshot
+        self._dispatcher, self.backend, self.snapshot = dispatcher, dispatcher.backend, snapshot
         self._owns_snapshot = False
         self.sent: Sequence[Pending] = ()
         self.is_cancelled = False
@@ -41,12 +42,22 @@ class Reader:
         """Return a new random int64."""
         return new_nonce(self._dispatcher.nonce())
 
-    def pin(self) -> Steps[None]:
-        """Make all further reads see one state, or raise `UnshareableError` if the store has no snapshots."""
-        if self._snapshot is None:
-            self._snapshot, self._owns_snapshot = (yield from take_snapshot(self._dispatcher)), True
-        if self._snapshot is None:
+    def pin(self, requests: Sequence[Request] = ()) -> Steps[Sequence[Pending]]:
+        """Make all further reads see one state, or raise `UnshareableError` if the store has no snapshots.
+
+        If it needs a new snapshot, perform some reads of the live tables in the same round trip.
+        """
+        sent: Sequence[Pending] = ()
+        if self.snapshot is None:
+            with closing(take_snapshot(self._dispatcher)) as taking:
+                taken = next(taking)
+                sent = self.send(requests)
+                yield taken
+                self.snapshot, self._owns_snapshot = (yield from taking), True
+            yield from reversed(sent)
+        if self.snapshot is None:
             raise UnshareableError
+        return sent
 
     def send(self, requests: Sequence[Request]) -> Sequence[Pending]:
         """Send reads as one batch."""
@@ -54,7 +65,7 @@ class Reader:
             requests = without_reuse(requests)
         sent = [Pending(is_concurrent=True) for _ in requests]
         if sent:
-            (self._snapshot.submit if self._snapshot else self.backend.submit_batch)(requests, sent)
+            (self.snapshot.submit if self.snapshot else self.backend.submit_batch)(requests, sent)
         self.sent, self.batch_id = sent, object()
         if self.is_cancelled:
             self.cancel(sent)
@@ -88,5 +99,5 @@ class Reader:
 
     def close(self) -> None:
         """Release the snapshot that `pin` has taken."""
-        if self._owns_snapshot and self._snapshot is not None:
-            self._snapshot.release()
+        if self._owns_snapshot and self.snapshot is not None:
+            self.snapshot.release()

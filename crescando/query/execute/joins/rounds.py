@@ -240,11 +240,10 @@ class JoinRound:
             yield from reversed(sent)
 
     def _begin_copying(self) -> Steps[None]:
-        """Wait for a turn, and only then take the snapshot, so that a waiting round retains nothing."""
+        """Wait for a turn. The snapshot is taken only then, so that a waiting round retains nothing."""
         if self._ticket is None and not self._reader.is_cancelled:
             ticket = self._ticket = self._statistics.copies.turnstile.enter()
             yield ticket
-        yield from self._reader.pin()
 
     def _end_copying(self) -> None:
         if (ticket := self._ticket) is not None:

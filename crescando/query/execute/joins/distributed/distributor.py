@@ -117,7 +117,7 @@ class Distributor:
         return is_repaid or (sizes[table] <= KEPT_ROWS and n_bytes <= KEPT_BYTES)
 
     def with_copies(self, reader: Reader, plan: Plan) -> Steps[tuple[Plan, dict[int, Copy]]]:
-        """Fetch the whole copies from a pinned reader. A table that has just changed gets a step instead."""
+        """Pin a reader, and fetch the whole copies. A table that has just changed gets a step instead."""
         planner, layout = plan.planner, plan.schedule.division.layout
         is_wanted = partial(self._is_worth_keeping, planner, layout.n_partitions)
         copies: dict[int, Copy] = {}
@@ -125,6 +125,7 @@ class Distributor:
             copies |= yield from self._copies.current(reader, [planner.whole[x] for x in missing], is_wanted)
             layout = layout._replace(whole=layout.whole - (missing - copies.keys()))
             plan = Plan(planner, planner.schedule(layout))
+        yield from reader.pin()
         return plan, copies
 
     def note_execution(self, execution: Execution) -> tuple[str, ...]:
