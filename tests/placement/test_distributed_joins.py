@@ -3,13 +3,15 @@
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.errors import QueryMemoryError
 from crescando.query.execute.joins.distributed import advice, edges, execution
+from crescando.query.execute.select import AnalyticPlan
 from tests.placement import joins
 from tests.placement.moves import moved
 from tests.query.composed.comparison import postgres
@@ -73,6 +75,7 @@ def agrees(stores, query):
         "WHERE color = 3 AND cents < (SELECT avg(cents) FROM sales WHERE part = p.id)",
         "SELECT id FROM parts p WHERE color = 9 "
         "AND NOT EXISTS (SELECT FROM sales WHERE part = p.id AND day < 500)",
+        "SELECT count(*) FROM sales WHERE day = 0 AND part NOT IN (SELECT part FROM offers WHERE cents > 3)",
         "SELECT p.id, count(s.id) FROM parts p LEFT JOIN sales s ON part = p.id WHERE color = 1 GROUP BY 1",
         "SELECT p.id, name, avg(cents) FROM sales JOIN parts p ON p.id = part WHERE day < 3 "
         "GROUP BY 1 ORDER BY 3 DESC, 1 LIMIT 5",
@@ -101,6 +104,7 @@ def test_descriptive_columns_move_only_for_the_first_groups(stores, join, keys):
     "query",
     [
         ALL_PARTS,
+        "SELECT count(*) FROM sales WHERE part NOT IN (SELECT id FROM parts WHERE color > 3)",
         "SELECT count(DISTINCT color), count(*) FROM sales LEFT JOIN parts p ON p.id = part AND color > 9",
         "SELECT s.id, name FROM sales s JOIN parts p ON p.id = part ORDER BY name, 1 LIMIT 5",
         "SELECT count(*) FROM sales s "
@@ -131,7 +135,7 @@ def test_a_large_copy_is_divided_among_passes(stores, query, monkeypatch):
             'offers" SET (placement = reference)',
         ),
         (
-            "SELECT count(*) FROM parts p WHERE NOT EXISTS (SELECT FROM sales WHERE part = p.id)",
+            "SELECT sum(color * cents) FROM parts p LEFT JOIN sales ON part = p.id",
             'sales" SET (partition_key = "part")',
         ),
         (
@@ -144,6 +148,12 @@ def test_a_warning_names_the_smallest_change_that_helps(stores, query, fix):
     (warning,) = agrees(stores, query).warnings
     assert fix in warning
     assert advice.SPARK not in warning
+
+
+def test_a_join_that_the_client_cannot_hold_is_referred_to_spark(stores, monkeypatch):
+    monkeypatch.setattr(AnalyticPlan, "run", Mock(side_effect=QueryMemoryError("out of memory")))
+    with pytest.raises(QueryMemoryError, match=advice.SPARK):
+        stores[1].sql("SELECT count(*) FROM sales FULL JOIN parts p ON p.id = part")
 
 
 def test_a_large_result_streams_after_its_steps(stores):

@@ -195,10 +195,15 @@ class CutPlan(SqlPlan):
         clock = CLOCK.get()
         if not clock.start_s:  # All parts must read the same time.
             return clock.started().run(self._run_cut, run, params, may_join)
-        outcome = self._attempt(run, params, may_join=may_join)
-        if isinstance(outcome, Answer):
-            return outcome
-        return self._whole.run(run, params, outcome if may_join else None)
+        try:
+            outcome = self._attempt(run, params, may_join=may_join)
+            if isinstance(outcome, Answer):
+                return outcome
+            return self._whole.run(run, params, outcome if may_join else None)
+        except QueryMemoryError as error:
+            if self._context.dispatcher.backend.is_partitioned and walk.scans(self._whole.logical)[1:]:
+                raise QueryMemoryError(f"{error}; or join tables of this size in Spark") from None
+            raise
 
     def _attempt(self, run: StatementRun, params: Params, *, may_join: bool) -> Answer | str:
         """Return the result, or why the cut has failed."""

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from crescando.client.execution.placement_advice import placement_fix
-from crescando.engine.statement.relations import Lack, Stored, split_id
-from crescando.engine.statement.shape import ColumnRef
+from crescando.engine.statement.relations import Lack, Relation, Stored, split_id
+from crescando.engine.statement.shape import ColumnRef, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.execution import Execution
 from crescando.query.execute.joins.distributed.planner import Planner
@@ -36,7 +36,8 @@ def warnings_of(execution: Execution) -> dict[int, str]:
     division, sizes = schedule.division, planner.figures.sizes
     copied = {each.table: sizes[each.table] for each in division.root.walk() if each.number in division.whole}
     for step in division.steps[:-1]:
-        copied[step.root.table] = max(copied.get(step.root.table, 0), execution.moves[step].n_rows)
+        if not step.is_grouped or execution.n_passes > 1:  # Any query merges its groups in the client.
+            copied[step.root.table] = max(copied.get(step.root.table, 0), execution.moves[step].n_rows)
     warnings = {}
     for table, n_rows in copied.items():
         if n_rows >= WARNED_ROWS:
@@ -58,32 +59,56 @@ def _fix(planner: Planner, schedule: Schedule, table: int) -> str:
     if schedule.division.layout.lack is not Lack.NOT_LOCAL:
         return ""
     now = planner.cheapest(planner.schemas, layout)
-    own = [each for step, each in now.estimates.items() if step.root.table == table and step.columns]
-    n_bytes = sum(each.received_bytes + layout.n_partitions * each.n_rows * each.width for each in own)
-    for _, schema in sorted(_changes(planner, table, layout), key=lambda each: each.n_rows):
+    changes = _changes(planner, table, layout)
+    for _, schema in sorted(changes, key=lambda x: (x.schema.id == planner.largest_table, x.n_rows)):
         changed = planner.cheapest({**planner.schemas, schema.id: schema}, layout)
-        if changed.moved_bytes <= now.moved_bytes - n_bytes / 2 and changed.moved_bytes < now.moved_bytes:
+        if (
+            2 * _read_bytes(changed, table) <= _read_bytes(now, table)
+            and changed.moved_bytes < now.moved_bytes
+        ):
             verb = "start the follower with" if schema.followed else "run:"
             return f"{verb} {placement_fix(planner.schemas[schema.id], schema.partition_key or None)}"
     return ""
 
 
+def _read_bytes(schedule: Schedule, table: int) -> float:
+    steps = [each for each in schedule.estimates if each.root.table == table and each.columns]
+    return sum(schedule.estimates[each].received_bytes for each in steps)
+
+
 def _changes(planner: Planner, table: int, layout: Layout) -> Iterator[_Change]:
-    """Yield a table as a reference table, and it or a neighbour partitioned by a column that joins them."""
+    """Yield a table and its neighbours as reference tables, and partitioned by the columns that join them.
+
+    The largest table never becomes a reference table.
+    """
     root, schemas, sizes = planner.written.root, planner.schemas, planner.figures.sizes
-    if table != planner.largest_table:
-        schema = replace(schemas[table], partition_key="", partition=ReferencePartition())
-        yield _Change(sizes[table] * (layout.n_partitions - 1), schema)
     relations = {each.number: each for each in root.walk()}
-    own = {number for number, each in relations.items() if each.table == table}
-    sides = [(*join.probes, *join.keys) for each in relations.values() for join in each.joins]
-    sides += (tuple(trees.group_keys(each).values()) for each in relations.values())
-    terms = [term for each in sides if trees.numbers_in(each) & own for term in each]
-    for term in dict.fromkeys(each for each in terms if isinstance(each, ColumnRef)):
-        number, column_id = split_id(term.column)
-        if isinstance(source := relations[number].source, Stored):
-            schema = schemas[source.table]
-            column = schema.column_by_id(column_id)
-            if column and column.name in schema.column_names and column.name != schema.partition_key:
-                changed = replace(schema, partition_key=column.name, partition=HashPartition())
-                yield _Change(sizes[schema.id], changed)
+    classes = trees.Classes()
+    for relation in relations.values():
+        pairs = [pair for join in relation.joins for pair in zip(join.probes, join.keys, strict=True)]
+        for pair in (*pairs, *trees.group_keys(relation).items()):
+            classes.unite(*pair)
+    neighbours, keys = {table}, dict[tuple[int, str], None]()
+    for members in classes.members.values():
+        columns = list(_stored_columns(members, relations, schemas))
+        if any(schema.id == table for schema, _ in columns):
+            neighbours.update(schema.id for schema, _ in columns)
+            # Any other column might have too few values to spread the rows.
+            if any(name == schema.partition_key or (name,) == schema.unique_key for schema, name in columns):
+                keys |= {(schema.id, name): None for schema, name in columns if name != schema.partition_key}
+    for each in sorted(neighbours - {planner.largest_table}):
+        if not schemas[each].is_reference:
+            schema = replace(schemas[each], partition_key="", partition=ReferencePartition())
+            yield _Change(sizes[each] * (layout.n_partitions - 1), schema)
+    for each, name in keys:
+        yield _Change(sizes[each], replace(schemas[each], partition_key=name, partition=HashPartition()))
+
+
+def _stored_columns(
+    terms: Sequence[Term], relations: Mapping[int, Relation], schemas: trees.Schemas
+) -> Iterator[tuple[TableSchema, str]]:
+    """Yield the table and the name of each expression that is a stored column."""
+    for number, column_id in (split_id(each.column) for each in terms if isinstance(each, ColumnRef)):
+        source = relations[number].source
+        if isinstance(source, Stored) and (column := schemas[source.table].column_by_id(column_id)):
+            yield schemas[source.table], column.name

@@ -20,6 +20,11 @@ CONSTANTS = (0, 1)
 _STRICT = "+", "-", "*", "cast", "widen"
 
 
+def constant(value: int, n_parameters: int) -> Parameter:
+    """Return the parameter that has one of `CONSTANTS`."""
+    return Parameter(n_parameters + CONSTANTS.index(value), DataType.INT64)
+
+
 class Arrangement(NamedTuple):
     """A tree, and a shape with the clauses that turn its rows into the result."""
 
@@ -186,7 +191,7 @@ class _GroupsBelow:
         partial: Term = ColumnRef(column_id(self._number, len(self.keys) + len(self._aggregates)), kind)
         self._aggregates.append(aggregate)
         if self._is_optional and function.startswith("count"):
-            without_match = Parameter(self._n_parameters + CONSTANTS.index(term is None), DataType.INT64)
+            without_match = constant(1 if term is None else 0, self._n_parameters)
             partial = Apply("coalesce", (partial, without_match), kind)
         is_exact_sum = function in ("sum", "wide_sum") and not kind.is_float
         if function in ("min", "max"):

@@ -16,16 +16,13 @@ from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.advice import warnings_of
 from crescando.query.execute.joins.distributed.estimates import Figures, measure
 from crescando.query.execute.joins.distributed.execution import COPY_BYTES, Execution
-from crescando.query.execute.joins.distributed.planner import Planner
+from crescando.query.execute.joins.distributed.planner import KEPT_BYTES, KEPT_ROWS, Planner
 from crescando.query.execute.joins.distributed.schedule import Schedule
 from crescando.query.execute.joins.distributed.steps import Layout
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.moves import note_moves
 from crescando.query.execute.transfer import SMALL_ROWS
 from crescando.types import REFERENCE_POSITION
-
-KEPT_ROWS, KEPT_BYTES = 1 << 16, 2 << 20
-"""A table within both sizes is copied whole at once, unless it keeps changing."""
 
 WHOLE_BYTES_MAX = 32 << 20
 """The size of the whole copies of one join."""

@@ -8,11 +8,13 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from crescando._clock import time
-from crescando.engine.statement.relations import Placement
+from crescando.engine.statement.relations import Placement, Relation
 from crescando.engine.statement.shape import Term
 from crescando.query.execute.joins.binding import BoundJoin
-from crescando.query.execute.joins.distributed.arrangements import Arrangement, Arranger
+from crescando.query.execute.joins.distributed import trees
+from crescando.query.execute.joins.distributed.arrangements import Arrangement, Arranger, constant
 from crescando.query.execute.joins.distributed.estimates import Estimator, Figures
+from crescando.query.execute.joins.distributed.not_in import with_anti_joins
 from crescando.query.execute.joins.distributed.schedule import (
     READ_BYTES,
     SCANNED_ROW_BYTES,
@@ -24,6 +26,9 @@ from crescando.query.execute.joins.distributed.steps import Division, Layout, St
 from crescando.query.execute.joins.distributed.trees import Schemas
 from crescando.query.execute.transfer import LIFETIME_S
 from crescando.schema import TableSchema
+
+KEPT_ROWS, KEPT_BYTES = 1 << 16, 2 << 20
+"""A table within both sizes is copied whole at once, unless it keeps changing."""
 
 _MEASURING_SHARE = 0.1
 """A join is measured before every execution if that adds at most this share to its cost."""
@@ -39,13 +44,18 @@ class Planner:
     """
 
     def __init__(self, bound: BoundJoin, n_parameters: int, figures: Figures) -> None:
-        self.written, self.schemas = Arrangement(bound.root, bound.shape), bound.schemas
-        self.figures, self.n_parameters = figures, n_parameters
+        self.schemas, self.figures, self.n_parameters = bound.schemas, figures, n_parameters
+        unused, zero = trees.unused_numbers(bound.root), constant(0, n_parameters)
+        self.written = Arrangement(with_anti_joins(bound.root, self._is_large, unused, zero), bound.shape)
         self.whole = {x: _with_only(y, bound.plan.stored[x]) for x, y in bound.schemas.items()}
         self._schedules: dict[Layout, Schedule] = {}
         self._fragment_bytes: dict[Layout, float] = {}
         self._reads: dict[tuple[Step, tuple[Term | None, ...]], StepRead] = {}
         self.renew()
+
+    def _is_large(self, relation: Relation) -> bool:
+        is_partitioned = not self.schemas[relation.table].is_reference
+        return is_partitioned and self.figures.sizes[relation.table] > KEPT_ROWS
 
     @property
     def is_current(self) -> bool:

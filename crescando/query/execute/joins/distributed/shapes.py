@@ -30,7 +30,7 @@ from crescando.engine.statement.shape import (
 )
 from crescando.query.execute.joins.binding import JoinRead
 from crescando.query.execute.joins.distributed import trees
-from crescando.query.execute.joins.distributed.arrangements import CONSTANTS
+from crescando.query.execute.joins.distributed.arrangements import CONSTANTS, constant
 from crescando.query.execute.joins.distributed.edges import KeyEdge
 from crescando.query.execute.joins.distributed.estimates import COUNT
 from crescando.query.execute.joins.distributed.steps import Division, Step
@@ -93,9 +93,6 @@ class StepRead:
         count = replace(shape, projections=(), group_by=(), aggregates=COUNT, group_filter=None, limit=None)
         self.count = JoinRead(count, division.schemas)
 
-    def _constant(self, value: int) -> Parameter:
-        return Parameter(self._n_parameters + CONSTANTS.index(value), DataType.INT64)
-
     def _clauses(self, step: Step, sliced: Sequence[Term | None]) -> JoinShape:
         """Return a shape with the outputs of a step."""
         outputs = tuple(map(self._convert, step.outputs))
@@ -109,7 +106,7 @@ class StepRead:
             if step.is_grouped:
                 shape = replace(shape, group_filter=GroupFilter())
             elif step.needs_one_row:
-                shape = replace(shape, limit=self._constant(1))
+                shape = replace(shape, limit=constant(1, self._n_parameters))
         if not step.is_grouped:
             return replace(shape, projections=tuple(map(Projection, names, outputs)))
         aggregates = trees.converted_aggregates(step.aggregates, self._convert)
@@ -133,7 +130,7 @@ class StepRead:
 
     def _with_hash_range(self, index: int, relation: Relation, terms: Sequence[Term]) -> Relation:
         first = self._n_parameters + len(CONSTANTS) + 2 * index
-        hashes = Apply("hash_row", (self._constant(0), *terms), DataType.INT64)
+        hashes = Apply("hash_row", (constant(0, self._n_parameters), *terms), DataType.INT64)
         low, high = (Parameter(first + each, DataType.INT64) for each in range(2))
         tests = Apply(">=", (hashes, low), DataType.BOOL), Apply("<=", (hashes, high), DataType.BOOL)
         return replace(relation, conditions=(Apply("and", tests, DataType.BOOL), *relation.conditions))
