@@ -171,7 +171,7 @@ def random_plans(rng, counts):
         stack.enter_context(patch.object(rounds._RoundRead, "fail", failing))
         stack.enter_context(patch.object(execution, "COPY_BYTES", rng.choice([256, 1 << 20, 1 << 20])))
         if rng.random() < 0.2:
-            stack.enter_context(patch.multiple(distributor, SMALL_ROWS=20, WHOLE_BYTES_MAX=1 << 20))
+            stack.enter_context(patch.object(distributor, "SMALL_ROWS", 20))
         yield
 
 

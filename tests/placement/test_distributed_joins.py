@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import QueryMemoryError
+from crescando.query.cut import reading
 from crescando.query.execute.joins.distributed import advice, edges, execution
 from crescando.query.execute.select import AnalyticPlan
 from tests.placement import joins
@@ -148,6 +149,43 @@ def test_a_warning_names_the_smallest_change_that_helps(stores, query, fix):
     (warning,) = agrees(stores, query).warnings
     assert fix in warning
     assert advice.SPARK not in warning
+
+
+def test_long_strings_are_measured_and_never_copied_whole(stores):
+    query = "SELECT s.id, body FROM sales s LEFT JOIN pages p ON p.id = part "
+    query += "ORDER BY 2 DESC NULLS LAST, 1 LIMIT 3"
+    for store in stores:
+        store.sql("CREATE TABLE pages (id int PRIMARY KEY, body text)")
+        store.sql("INSERT INTO pages SELECT g, repeat(md5(g::text), 16) FROM generate_series(1, 100000) g")
+
+    for _ in range(4):
+        (warning,) = agrees(stores, query).warnings
+        assert "'pages' (100,000 rows) to the storage processes, in 4 passes" in warning
+    assert moved(stores[1], query).n_rows < 101_000
+
+
+def test_groups_that_come_first_do_not_fail_on_rows_that_the_join_drops(stores):
+    joined = "sales JOIN buyers b ON b.id = buyer WHERE b.id % 1000 > 0"
+    agrees(stores, f"SELECT b.id, name, sum(cents / day) FROM {joined} GROUP BY 1 ORDER BY 3 DESC, 1 LIMIT 3")
+
+
+@pytest.mark.parametrize("where", ["b.id > 9", "b.id < 0"])
+def test_a_count_of_a_left_join_groups_the_larger_table(stores, where):
+    query = f"SELECT count(*), sum(cents) FROM buyers b LEFT JOIN sales ON buyer = b.id WHERE {where}"
+    assert agrees(stores, query).warnings == ()
+    assert moved(stores[1], query).n_rows < 100_000
+
+
+def test_fragments_with_long_lists_of_keys_read_a_snapshot(stores, monkeypatch):
+    query = """
+        SELECT count(*) FROM (SELECT id FROM parts ORDER BY name LIMIT 30000) p
+        JOIN (SELECT part, rank() OVER (PARTITION BY part ORDER BY id) FROM sales) s ON s.part = p.id
+        JOIN (SELECT part, rank() OVER (PARTITION BY part ORDER BY id) FROM offers) o ON o.part = p.id"""
+    monkeypatch.setattr(reading, "_TOGETHER_BYTES", 100_000)
+    monkeypatch.setattr(reading, "take_snapshot", taken := Mock(wraps=reading.take_snapshot))
+
+    assert stores[1].sql(query).rows() == stores[0].sql(query).rows()
+    assert taken.call_count == 1
 
 
 def test_a_join_that_the_client_cannot_hold_is_referred_to_spark(stores, monkeypatch):

@@ -17,6 +17,7 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
+from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.query.cut.batches import BoundRead, read_batch
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.restrictions import Restriction, with_buckets
@@ -34,7 +35,14 @@ ATTEMPTS = 2
 _LISTS_PER_REQUEST = 4
 """One list of keys can take this fraction of the size of a request."""
 
+_TOGETHER_BYTES = 2 << 20
+"""Reads with more keys might need several messages, between which the log can have other entries."""
+
 _WHAT = "the statement"
+
+
+class _ScatteredError(Exception):  # A signal, not an error.
+    """Only a snapshot can give the reads of a round one state."""
 
 
 class Reading:
@@ -112,10 +120,13 @@ class Reading:
 
     def _optimistically(self, dispatcher: Dispatcher) -> bool:
         """Read without a snapshot, and return whether the answers are those of one state."""
-        return any(
-            self._in_rounds(dispatcher, is_one_state=False) or self._again(dispatcher)
-            for _ in range(ATTEMPTS)
-        )
+        try:
+            return any(
+                self._in_rounds(dispatcher, is_one_state=False) or self._again(dispatcher)
+                for _ in range(ATTEMPTS)
+            )
+        except _ScatteredError:
+            return False
 
     def _in_rounds(self, dispatcher: Dispatcher, *, is_one_state: bool) -> bool:
         """Restrict and read each fragment; return False if they must be read `_again`."""
@@ -145,8 +156,12 @@ class Reading:
         return all(each.covers(each.filter.keys(self._run, self._values, self.answers)) for each in applied)
 
     def _read(self, dispatcher: Dispatcher, queries: Sequence[plan.Query]) -> None:
-        began = time.perf_counter()
-        answers = read_batch(self._run, dispatcher, [self._reads[each] for each in queries])
+        reads, began = [self._reads[each] for each in queries], time.perf_counter()
+        if reads[1:] and not isinstance(dispatcher, PinnedDispatcher | TransactionDispatcher):
+            lists = (x.parameters.values() for each in queries for x in self.restrictions[each])
+            if not dispatcher.reads_replica and sum(map(bytes_of_all, lists)) > _TOGETHER_BYTES:
+                raise _ScatteredError
+        answers = read_batch(self._run, dispatcher, reads)
         for query, answer in zip(queries, answers, strict=True):
             self.answers[query] = self._parts.fragments[query].conformed(answer)
             self.seconds[query] = time.perf_counter() - began

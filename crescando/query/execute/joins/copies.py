@@ -28,6 +28,9 @@ from crescando.types import FULL_RING, Scope
 CACHE_BYTES = 128 << 20
 """The size of the copies that a session keeps, to send them again to a process that lacks one."""
 
+WHOLE_BYTES_MAX = 32 << 20
+"""The size of the whole copies of one join."""
+
 QUIET_S = 2.0
 """After this time without a change, a table can be copied whole again."""
 
@@ -102,6 +105,7 @@ class Copies:
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, Copy] = OrderedDict()
         self._histories: defaultdict[int, _StampHistory] = defaultdict(_StampHistory)
+        self._oversized: set[TableSchema] = set()
         self.turnstile = Turnstile(COPYING_ROUNDS)
         self._lock = threading.Lock()
 
@@ -111,6 +115,7 @@ class Copies:
         """Pin a reader, and return copies with the columns of some definitions, as its snapshot has them.
 
         A table that must be read is omitted unless it still `is_wanted` once its stamps are known.
+        So is one that turns out to be too large.
         """
         found = yield from self._pin(reader, schemas)
         unknown = [each for each in schemas if each.id not in found]
@@ -124,7 +129,10 @@ class Copies:
                 missing[schema] = version
         sent = yield from reader.read(list(map(whole_table, missing)))
         for (schema, version), each in zip(missing.items(), sent, strict=True):
-            found[schema.id] = self._kept(schema, Copy(version, reader.nonce(), _encoded(each.result())))
+            if len(data := _encoded(each.result())) > WHOLE_BYTES_MAX:
+                self._oversized.add(schema)
+            else:
+                found[schema.id] = self._kept(schema, Copy(version, reader.nonce(), data))
             move = Move(schema.name)
             move.add_received(each.result())
             note_moves([move])
@@ -145,6 +153,10 @@ class Copies:
 
     def _version(self, schema: TableSchema, outcome: ReadOutcome) -> _Version:
         return self._histories[schema.id].version(stamps_of(outcome), outcome.position)
+
+    def is_oversized(self, schema: TableSchema) -> bool:
+        """Return whether a whole copy with some columns has exceeded `WHOLE_BYTES_MAX`."""
+        return schema in self._oversized
 
     def is_changing(self, table: int) -> bool:
         """Return whether a recent join has found a table changed."""

@@ -21,7 +21,9 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.guard import GUARD
 from crescando.engine.statement.relations import JoinRefusedError, Lack
+from crescando.engine.statement.row_errors import LargeResultError
 from crescando.engine.statement.shape import encode_parameters
+from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadOutcome, Request
@@ -45,8 +47,8 @@ CONCURRENT_BYTES = 64 << 20
 _LACKS = Lack.NOT_LOCAL, Lack.NOT_SHARED, Lack.NOT_STORED
 """The refusals that ask for copies, from the fewest tables to the most."""
 
-_Result = tuple[ReadOutcome, tuple[str, ...]]
-"""The outcome of a join, and its warnings."""
+_Result = tuple[ReadOutcome, tuple[str, ...]] | None
+"""The outcome of a join and its warnings, or None if it must be planned again."""
 
 
 @dataclass(eq=False, slots=True)
@@ -69,6 +71,8 @@ class _RoundRead:
     sent: Sequence[Pending] = ()
     """Its part of the latest batch."""
     refusal: Lack | None = None
+    is_cautious: bool = False
+    """See `Layout.is_cautious`."""
 
     @property
     def is_wanted(self) -> bool:
@@ -84,7 +88,8 @@ class _RoundRead:
         try:
             return reading.send(sent) if is_started else next(reading)
         except StopIteration as stop:
-            _finish(self, *stop.value)
+            if stop.value is not None:
+                _finish(self, *stop.value)
         except JoinRefusedError as error:
             self.refusal = error.lack
         except Exception as error:  # noqa: BLE001  # The waiters receive it.
@@ -147,7 +152,7 @@ class JoinRound:
                 if n_bytes and n_bytes + execution.schedule.moved_bytes > CONCURRENT_BYTES:
                     yield from self._perform(readings)
                     readings, n_bytes = {}, 0.0
-                readings[read] = self._distributed(execution)
+                readings[read] = self._distributed(read, execution)
                 n_bytes += execution.schedule.moved_bytes
             yield from self._perform(readings)
             for reason in filter({each.refusal for each in reads}.__contains__, _LACKS):
@@ -175,7 +180,7 @@ class JoinRound:
     ) -> Steps[tuple[dict[_RoundRead, Reading[_Result]], dict[_RoundRead, Execution]]]:
         """Return the reads that are sent as they were bound, and the executions of the others."""
         plain: dict[_RoundRead, Reading[_Result]] = {}
-        distributed: dict[BoundJoin, list[_RoundRead]] = {}
+        distributed: dict[tuple[BoundJoin, bool], list[_RoundRead]] = {}
         for read in reads:
             try:
                 is_untried = read.refusal is None and self._reader.backend.is_partitioned
@@ -183,7 +188,7 @@ class JoinRound:
                 if local or not self._statistics.is_distributed(self._reader, read.bound, sizes):
                     plain[read] = self._plain(read, local)
                 else:
-                    distributed.setdefault(read.bound, []).append(read)
+                    distributed.setdefault((read.bound, read.is_cautious), []).append(read)
             except Exception as error:  # noqa: BLE001  # An invalid join must fail alone.
                 read.fail(error)
         executions: dict[_RoundRead, Execution] = {}
@@ -200,7 +205,7 @@ class JoinRound:
         """Prepare the reads of one shape. The result is empty if they need no copies after all."""
         reader, distributor, first = self._reader, self._statistics.distributor, reads[0]
         plan = yield from distributor.plan(
-            reader, first.bound, first.parameters, sizes, self._statistics.lack
+            reader, first.bound, first.parameters, sizes, self._statistics.lack, is_cautious=first.is_cautious
         )
         for statement, _ in (each for read in reads for each in read.statements):
             if statement.may_be_cut and statement.outcome is None and plan.prefers_fragments:
@@ -221,8 +226,14 @@ class JoinRound:
         (sent,) = yield [request]
         return sent.result(), ()
 
-    def _distributed(self, execution: Execution) -> Reading[_Result]:
-        outcome = yield from execution.outcome()
+    def _distributed(self, read: _RoundRead, execution: Execution) -> Reading[_Result]:
+        try:
+            outcome = yield from execution.outcome()
+        except ReadFailedError as error:
+            if isinstance(error, LargeResultError | QueryMemoryError) or not execution.is_rearranged:
+                raise
+            read.is_cautious = True
+            return None
         return outcome, self._statistics.distributor.note_execution(execution)
 
     def _perform(self, readings: dict[_RoundRead, Reading[_Result]]) -> Steps[None]:

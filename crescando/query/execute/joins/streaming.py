@@ -84,7 +84,7 @@ def _with_copies(
     plan, copies = yield from distributor.with_copies(reader, plan)
     execution = plan.execution(reader, parameters, copies)
     if (request := (yield from reader.perform(execution.final_request()))) is None:
-        raise StatementError("a join that runs in passes cannot be read in pages")
+        raise StatementError("the copies of the join do not fit into one read")
     return request, distributor.note_execution(execution)
 
 

@@ -37,7 +37,7 @@ def warnings_of(execution: Execution) -> dict[int, str]:
     copied = {each.table: sizes[each.table] for each in division.root.walk() if each.number in division.whole}
     for step in division.steps[:-1]:
         if not step.is_grouped or execution.n_passes > 1:  # Any query merges its groups in the client.
-            copied[step.root.table] = max(copied.get(step.root.table, 0), execution.moves[step].n_rows)
+            copied[step.root.table] = max(copied.get(step.root.table, 0), execution.n_copied[step])
     warnings = {}
     for table, n_rows in copied.items():
         if n_rows >= WARNED_ROWS:
@@ -67,6 +67,8 @@ def _fix(planner: Planner, schedule: Schedule, table: int) -> str:
             and changed.moved_bytes < now.moved_bytes
         ):
             verb = "start the follower with" if schema.followed else "run:"
+            if schema.partition_key:
+                verb = f"if no value of {schema.partition_key!r} is very frequent, {verb}"
             return f"{verb} {placement_fix(planner.schemas[schema.id], schema.partition_key or None)}"
     return ""
 

@@ -107,7 +107,9 @@ class Arranger:
         for join in whole.root.joins if whole.keys or whole.aggregates else ():
             if join.kind == "left" and join.keys and trees.may_expand([join], self._schemas):
                 with suppress(_InapplicableError):
-                    return self._children_first(whole, join, unused)
+                    return _with_zero_counts(
+                        whole, self._children_first(whole, join, unused), unused, self._n_parameters
+                    )
         return whole
 
     def _in_subqueries(self, relation: Relation, unused: list[int]) -> Relation:
@@ -196,7 +198,7 @@ class _GroupsBelow:
         is_exact_sum = function in ("sum", "wide_sum") and not kind.is_float
         if function in ("min", "max"):
             combined = replace(aggregate, term=partial)
-        elif is_exact_sum or (function == "count" and whole.keys):
+        elif is_exact_sum or function == "count":
             combined = replace(aggregate, function="sum", term=partial)
         elif are_whole and whole.keys:
             combined = replace(aggregate, function="max", term=partial)
@@ -205,6 +207,21 @@ class _GroupsBelow:
         if trees.type_of(combined) is not kind:
             raise _InapplicableError
         return combined
+
+
+def _with_zero_counts(
+    written: _Grouping, combined: _Grouping, unused: list[int], n_parameters: int
+) -> _Grouping:
+    """Without keys and rows, a sum of counts is NULL. Add a query above it that makes it 0."""
+    if written.keys or all(each.function != "count" for each in written.aggregates):
+        return combined
+    if not unused:
+        raise _InapplicableError
+    totals, aggregates = Relation(unused.pop(), Grouped(*combined), None, (), ()), []
+    for each, column in zip(written.aggregates, trees.group_columns(totals), strict=True):
+        or_zero = Apply("coalesce", (column, constant(0, n_parameters)), column.type)
+        aggregates.append(replace(each, function="max", term=or_zero if each.function == "count" else column))
+    return _Grouping(totals, (), tuple(aggregates))
 
 
 def _is_strict(term: Term) -> bool:

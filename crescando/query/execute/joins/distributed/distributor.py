@@ -11,7 +11,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.relations import Lack
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.query.execute.joins.binding import BoundJoin
-from crescando.query.execute.joins.copies import Copies, Copy
+from crescando.query.execute.joins.copies import WHOLE_BYTES_MAX, Copies, Copy
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.advice import warnings_of
 from crescando.query.execute.joins.distributed.estimates import Figures, measure
@@ -23,9 +23,6 @@ from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.moves import note_moves
 from crescando.query.execute.transfer import SMALL_ROWS
 from crescando.types import REFERENCE_POSITION
-
-WHOLE_BYTES_MAX = 32 << 20
-"""The size of the whole copies of one join."""
 
 _PRICE_FACTOR = 3
 """A larger table is copied whole once its steps have cost this many whole copies without a change."""
@@ -78,22 +75,24 @@ class Distributor:
         parameters: tuple[Any, ...],
         sizes: Mapping[int, int],
         lack: Lack,
+        *,
+        is_cautious: bool = False,
     ) -> Steps[Plan]:
         """Choose a schedule, after measuring the tables unless that was done recently or all are small."""
         own = {table: sizes[table] for table in bound.schemas}
         key = bound.shape.encode(), len(parameters), *(each.bit_length() for each in own.values())
+        n_partitions = max(sum(each < REFERENCE_POSITION for each in reader.backend.borders()), 1)
         if (planner := self._planners.get(key)) is None or not planner.is_current:
-            figures = Figures(own)
+            figures = Figures(own, widths={} if planner is None else dict(planner.figures.widths))
             if any(own[each] > SMALL_ROWS for each in bound.remote_tables(lack) | _described(bound)):
-                figures = yield from measure(reader, bound.plan, parameters, own)
+                yield from measure(reader, bound.plan, parameters, figures, n_partitions)
             if planner is None or not planner.figures.resembles(figures):
                 planner = Planner(bound, len(parameters), figures)
             planner.renew()
             known = self._planners if len(self._planners) < _PLANNERS_MAX else {}
             self._planners = {**known, key: planner}
-        n_partitions = max(sum(each < REFERENCE_POSITION for each in reader.backend.borders()), 1)
         whole = self._kept_tables(planner, bound.remote_tables(lack), n_partitions)
-        return Plan(planner, planner.schedule(Layout(n_partitions, lack, whole)))
+        return Plan(planner, planner.schedule(Layout(n_partitions, lack, whole, is_cautious)))
 
     def _kept_tables(self, planner: Planner, remote: set[int], n_partitions: int) -> frozenset[int]:
         """Return the tables whose whole copies will probably serve enough executions."""
@@ -106,6 +105,8 @@ class Distributor:
 
     def _is_worth_keeping(self, planner: Planner, n_partitions: int, table: int) -> bool:
         sizes, n_bytes = planner.figures.sizes, planner.whole_bytes(table)
+        if self._copies.is_oversized(planner.whole[table]):
+            return False
         if sizes[table] <= SMALL_ROWS:
             return True
         if self._copies.is_changing(table) or table == planner.largest_table:
@@ -114,7 +115,7 @@ class Distributor:
         return is_repaid or (sizes[table] <= KEPT_ROWS and n_bytes <= KEPT_BYTES)
 
     def with_copies(self, reader: Reader, plan: Plan) -> Steps[tuple[Plan, dict[int, Copy]]]:
-        """Pin a reader, and fetch the whole copies. A table that has just changed gets a step instead."""
+        """Pin a reader, and fetch the whole copies. A changed or oversized table gets a step instead."""
         planner, layout = plan.planner, plan.schedule.division.layout
         is_wanted = partial(self._is_worth_keeping, planner, layout.n_partitions)
         copies: dict[int, Copy] = {}

@@ -8,15 +8,18 @@ from math import expm1, prod
 from typing import Any
 
 import numpy as np
-from msgspec.structs import replace
 
 from crescando.client.execution.merge import count_answer, rows_answer
 from crescando.client.futures.waiting import Steps
+from crescando.engine import paging
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.join_rules import all_of, is_plain_test
-from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.ranges import key_ranges, ranges_of_table
 from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, Stored, on_table, split_id
+from crescando.engine.statement.row_errors import LargeResultError
+from crescando.engine.statement.row_keys import identifying_key, with_row_key
 from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
@@ -34,8 +37,8 @@ from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.trees import Schemas
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.transfer import SMALL_ROWS
-from crescando.schema import DataType, TableSchema
-from crescando.types import REFERENCE_RANGE, RING_MAX, KeyRange
+from crescando.schema import DataType, HashPartition, TableSchema
+from crescando.types import KeyRange
 
 COUNT = (Aggregate("count", None, "n"),)
 
@@ -76,49 +79,61 @@ class Figures:
 
 
 def measure(
-    reader: Reader, plan: JoinPlan, parameters: tuple[Any, ...], sizes: Mapping[int, int]
-) -> Steps[Figures]:
+    reader: Reader, plan: JoinPlan, parameters: tuple[Any, ...], figures: Figures, n_partitions: int
+) -> Steps[None]:
     """Count the rows that pass the comparisons of each table. Read a sample for other tests and for strings.
 
-    A read that fails only leaves its figure unknown.
+    Widths that `figures` has already are kept. A read that fails only leaves its figure unknown.
     """
     counts: dict[Relation, Request] = {}
     samples: dict[Relation, Request] = {}
     for relation in (each for each in plan.relations if isinstance(each.source, Stored)):
-        schema, n_rows = plan.schemas[relation.table], sizes[relation.table]
+        schema, n_rows = plan.schemas[relation.table], figures.sizes[relation.table]
         where = relation.where and on_table(relation.where)
         tests = where.args if isinstance(where, Apply) and where.op == "and" else list(filter(None, [where]))
-        is_sampled = n_rows > max(SMALL_ROWS, _SAMPLED_ROWS) and not schema.is_reference
+        is_sampled = n_rows > SMALL_ROWS
         if counted := all_of([each for each in tests if is_plain_test(each) or not is_sampled]):
             shape = Shape(Kind.READ, schema.id, schema.version, counted, aggregates=COUNT)
             ranges = key_ranges(schema, counted, parameters)
             counts[relation] = Request(shape, parameters, ranges, schema=schema)
         strings = [x for x in schema.columns if x.id in plan.stored[schema.id] and x.type.is_textual]
-        outputs = [Projection(str(each.id), ColumnRef(each.id, each.type)) for each in strings]
-        if is_sampled and (sampled := all_of([each for each in tests if not is_plain_test(each)])):
+        unknown = [each for each in strings if (schema.id, each.id) not in figures.widths]
+        outputs = [Projection(str(each.id), ColumnRef(each.id, each.type)) for each in unknown]
+        if sampled := all_of([each for each in tests if not is_plain_test(each)]):
             outputs.append(Projection("", sampled))
-        if outputs and n_rows > SMALL_ROWS:
-            samples[relation] = _sample_request(schema, n_rows, tuple(outputs), parameters)
-    figures, sent = Figures(sizes), (yield from reader.read([*counts.values(), *samples.values()]))
+        if outputs and is_sampled:
+            samples[relation] = _sample_request(schema, n_rows, n_partitions, tuple(outputs), parameters)
+    sent = yield from reader.read([*counts.values(), *samples.values()])
     for relation, each in zip(counts, sent, strict=False):
         if each.exception() is None:
-            figures.shares[relation.number] = _share(count_answer(each.result()), sizes[relation.table])
-    for relation, each in zip(samples, sent[len(counts) :], strict=True):
+            figures.shares[relation.number] = _share(
+                count_answer(each.result()), figures.sizes[relation.table]
+            )
+    for (relation, request), each in zip(samples.items(), sent[len(counts) :], strict=True):
         if each.exception() is None:
             _note_sample(figures, relation, each.result())
-    return figures
+        elif isinstance(each.exception(), LargeResultError):
+            names = [output.name for output in request.shape.projections if output.name]
+            figures.widths |= {(relation.table, int(x)): 4 * paging.PAGE_BYTES / _SAMPLED_ROWS for x in names}
 
 
 def _sample_request(
-    schema: TableSchema, n_rows: int, outputs: tuple[Projection, ...], parameters: tuple[Any, ...]
+    schema: TableSchema,
+    n_rows: int,
+    n_partitions: int,
+    outputs: tuple[Projection, ...],
+    parameters: tuple[Any, ...],
 ) -> Request:
-    """Return the read of a short key range or, for a reference table, of its first rows."""
-    shape = Shape(Kind.READ, schema.id, schema.version, projections=outputs)
-    if schema.is_reference:
-        shape = replace(shape, limit=Parameter(0, DataType.INT64))
-        return Request(shape, (_SAMPLED_ROWS,), (REFERENCE_RANGE,), schema=schema)
-    ranges = (KeyRange(0, min(RING_MAX // n_rows * _SAMPLED_ROWS, RING_MAX)),)
-    return Request(with_options(shape, is_capped=True), parameters, ranges, schema=schema)
+    """Return the read of the rows whose keys have the least hashes; in one partition, if all are alike."""
+    keyed, ranges = with_row_key(schema), ranges_of_table(schema)
+    if isinstance(schema.partition, HashPartition):
+        ranges, n_rows = (KeyRange(0, 0),), n_rows // n_partitions
+    key = tuple(ColumnRef(each.id, each.type) for each in map(keyed.column, identifying_key(keyed)))
+    seed, bound = (Parameter(len(parameters) + each, DataType.INT64) for each in range(2))
+    where = Apply("<=", (Apply("hash_row", (seed, *key), DataType.INT64), bound), DataType.BOOL)
+    shape = with_options(Shape(Kind.READ, schema.id, schema.version, where, outputs), is_capped=True)
+    last = min(int(KEY_MIN) + (1 << 64) // max(n_rows, 1) * _SAMPLED_ROWS, int(KEY_MAX))
+    return Request(shape, (*parameters, 1, last), ranges, schema=schema)
 
 
 def _share(n_passing: int, n_rows: int) -> float:

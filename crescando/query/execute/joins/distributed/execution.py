@@ -6,6 +6,7 @@ key, in every step that has that key, and the results of the passes are merged l
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, groupby, pairwise
@@ -74,6 +75,8 @@ class Execution:
     ----------
     moves : dict
         What each step has moved so far.
+    n_copied : Counter
+        The rows of each step's results, without those that were discarded for their size.
     """
 
     def __init__(
@@ -89,13 +92,23 @@ class Execution:
         self._results: dict[Step, _Result] = {}
         schemas = planner.schemas
         self.moves = {each: Move(schemas[each.root.table].name) for each in schedule.estimates}
-        self.n_passes = 0
+        self.n_passes, self.n_copied = 0, Counter[Step]()
+        # A process that has all rows finishes its aggregates, which then cannot be merged.
+        self._may_have_passes = reader.backend.is_partitioned or not self._final.is_grouped
 
     @property
     def planned_bytes(self) -> float:
         """The bytes that it is expected to move, with the whole copies that have not been sent yet."""
         unsent = [each for each in self._copies.values() if each.sent_with is None]
         return self.schedule.moved_bytes + sum(len(each.data) for each in unsent)
+
+    @property
+    def is_rearranged(self) -> bool:
+        """Whether it may evaluate an expression on rows that the join as it is written would have dropped."""
+        division = self.schedule.division
+        return division.root is not self.planner.written.root or len(self.schedule.estimates) > len(
+            division.steps
+        )
 
     def outcome(self) -> Reading[ReadOutcome]:
         """Return the outcome of the join's read."""
@@ -118,11 +131,12 @@ class Execution:
         return outcome
 
     def final_request(self) -> Reading[Request | None]:
-        """Return the join's read with all its copies, for the caller to send; None if it needs passes."""
+        """Return the join's read with all its copies, for the caller to send; None if they do not fit."""
+        self._may_have_passes = False
         try:
             yield from self._read_inputs({})
             return self._request(self._final, self._read(self._final, {}).plain, {}, has_all_copies=True)
-        except (_TooLargeError, UnshareableError):
+        except UnshareableError:
             return None
         finally:
             self._results.clear()
@@ -158,9 +172,10 @@ class Execution:
                 self._keep(step, sent.result(), ranges)
 
     def _is_small(self, step: Step) -> bool:
-        """Return whether even all rows of a step's table would fit into a copy."""
+        """Return whether even all rows of a step's table are certain to fit into a copy."""
         n_bytes = self.schedule.estimator.table_rows(step.root) * self.schedule.estimates[step].width
         is_bounded = not any(trees.may_expand(x.joins, self.planner.schemas) for x in step.root.walk())
+        is_bounded &= not any(each.type.is_textual for each in step.columns)
         return step.needs_one_row or not step.outputs or (is_bounded and n_bytes <= COPY_BYTES)
 
     def _seems_large(self, step: Step) -> bool:
@@ -183,8 +198,7 @@ class Execution:
 
     def _ask_for_passes(self, step: Step, ranges: _Ranges, n_parts: int) -> None:
         """Raise `_TooLargeError`, unless no passes can divide the result of a step."""
-        # A process that has all rows finishes its aggregates, which then cannot be merged.
-        if self._final.is_grouped and not self._reader.backend.is_partitioned:
+        if not self._may_have_passes:
             return
         slicings, estimator = self.schedule.slicings, self.schedule.estimator
         found = [each for each, terms in slicings.items() if step in terms]
@@ -203,6 +217,7 @@ class Execution:
             self.planner.expire()
         if (n_bytes := bytes_of_all(columns)) > 2 * COPY_BYTES and n_rows > 1:
             self._ask_for_passes(step, ranges, ceil(n_bytes / COPY_BYTES))
+        self.n_copied[step] += n_rows
 
     def _send(self, reads: Mapping[Step, JoinRead], ranges: _Ranges) -> Reading[list[Pending]]:
         """Send some reads together, and again with their kept copies if a process lacks those."""

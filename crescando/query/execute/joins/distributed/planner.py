@@ -90,6 +90,9 @@ class Planner:
 
     def cheapest(self, schemas: Schemas, layout: Layout) -> Schedule:
         """Return the cheapest schedule if the tables had some definitions."""
+        if layout.is_cautious:
+            division = Division(self.written, schemas, layout)
+            return Schedule(division, Estimator(division.root, schemas, self.figures), division.steps)
         best = self._schedule(self.written, schemas, layout)
         if best.moved_bytes > READ_BYTES:
             in_place, moved = Placement(self.written.root, schemas).in_place, best.division.rows

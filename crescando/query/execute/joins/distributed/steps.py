@@ -24,6 +24,8 @@ class Layout(NamedTuple):
     """What storage processes do not have."""
     whole: frozenset[int]
     """The tables that are copied whole and kept, instead of being read by a step."""
+    is_cautious: bool = False
+    """Whether a row error rules out the plans that evaluate expressions before the joins that guard them."""
 
     def shares_references(self) -> bool:
         """Return whether every process has the reference tables."""

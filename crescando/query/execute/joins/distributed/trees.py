@@ -114,8 +114,8 @@ def may_expand(joins: Iterable[RelationJoin], schemas: Schemas) -> bool:
 
 
 def survives_grouping(term: Term) -> bool:
-    """Return whether equal values of an expression are identical, unlike 0 and -0, or 1.5 and 1.50."""
-    return not (term.type.is_float or term.type.descriptor.canonical)
+    """Return whether storage groups only identical values of an expression. It merges 0 and -0."""
+    return not term.type.is_float
 
 
 def with_columns(term: Term, columns: Mapping[Term, Term]) -> Term:
