@@ -208,16 +208,19 @@ class Execution:
                 raise _TooLargeError(slicing, n_parts)
 
     def _keep(self, step: Step, outcome: ReadOutcome, ranges: _Ranges) -> None:
+        """Keep the result of a step, unless it is so large that merging its parts must wait for passes."""
         self.moves[step].add_received(outcome)
+        parts = [each.columns for each in outcome.pages]
+        parts += (each.block.partials.of_read(each.index)[1] for each in outcome.groups)
+        if (n_bytes := sum(map(bytes_of_all, parts))) > 2 * COPY_BYTES:
+            self._ask_for_passes(step, ranges, ceil(n_bytes / COPY_BYTES))
         columns = merged_groups(outcome) if step.is_grouped else rows_answer()(outcome)._columns
         estimator, n_rows = self.schedule.estimator, len(columns[0])
         n_all = estimator.values(step.outputs) if step.is_grouped else estimator.table_rows(step.root)
         self._results[step] = _Result(columns, min(n_rows / n_all, 1.0))
+        self.n_copied[step] += n_rows
         if is_surprise(n_rows, self.schedule.estimates[step].n_rows):
             self.planner.expire()
-        if (n_bytes := bytes_of_all(columns)) > 2 * COPY_BYTES and n_rows > 1:
-            self._ask_for_passes(step, ranges, ceil(n_bytes / COPY_BYTES))
-        self.n_copied[step] += n_rows
 
     def _send(self, reads: Mapping[Step, JoinRead], ranges: _Ranges) -> Reading[list[Pending]]:
         """Send some reads together, and again with their kept copies if a process lacks those."""
