@@ -30,7 +30,7 @@ from crescando.schema import TableSchema
 KEPT_ROWS, KEPT_BYTES = 1 << 16, 2 << 20
 """A table within both sizes is copied whole at once, unless it keeps changing."""
 
-_MEASURING_SHARE = 0.1
+_MEASURING_SHARE = 0.02
 """A join is measured before every execution if that adds at most this share to its cost."""
 
 
