@@ -59,7 +59,7 @@ def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -
         from crescando.query.execute.joins.distributed.description import schedule_lines
 
         lines += indented(["Across partitions:", *indented(schedule_lines(plan.schedule))])
-    elif EXPLAINING.get().is_verbose:
+    if EXPLAINING.get().is_verbose:
         schema = template.schemas[bound.shape.table]
         lines += access_paths(run, Request(bound.shape, parameters, (FULL_RING,), schema=schema))
     return lines
