@@ -266,18 +266,19 @@ class Placement:
 
 
 def encode_copy(column_ids: Sequence[int], columns: Sequence[Column]) -> bytes:
-    """Encode the columns of a copy. Each that is stored as integers has the narrowest type for its values."""
+    """Encode the columns of a copy."""
     ids = Column(DataType.INT64, np.array(column_ids, np.int64))
-    return encode_parameters(_WITH_COLUMNS, (ids, *map(_narrowed, columns)))
+    return encode_parameters(_WITH_COLUMNS, (ids, *columns))
 
 
 def is_narrowed(sent: DataType, kind: DataType) -> bool:
-    """Return whether `encode_copy` can send a column of one type as another."""
+    """Return whether `narrowed` can send a column of one type as another."""
     is_integral = not kind.is_textual and PHYSICAL[kind].kind == "i"
     return is_integral and sent in _NARROW and PHYSICAL[sent].itemsize < PHYSICAL[kind].itemsize
 
 
-def _narrowed(column: Column) -> Column:
+def narrowed(column: Column) -> Column:
+    """Return a column of a join's copy in the narrowest type that holds its stored integers."""
     if len(column) and (kinds := [each for each in _NARROW if is_narrowed(each, column.type)]):
         low, high = column.values.min(), column.values.max()
         for kind in kinds:

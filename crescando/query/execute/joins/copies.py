@@ -17,7 +17,7 @@ from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.turnstile import Turnstile
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.relations import encode_copy
+from crescando.engine.statement.relations import encode_copy, narrowed
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
@@ -80,7 +80,7 @@ def whole_table(schema: TableSchema) -> Request:
 
 def _encoded(outcome: ReadOutcome) -> bytes:
     answer = rows_answer()(outcome)
-    return encode_copy(list(map(int, answer.names)), answer._columns)
+    return encode_copy(list(map(int, answer.names)), list(map(narrowed, answer._columns)))
 
 
 class _StampHistory:

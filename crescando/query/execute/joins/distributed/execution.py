@@ -19,7 +19,7 @@ from crescando.client.execution.merge import count_answer, merged_groups, rows_a
 from crescando.client.futures.pending import Pending
 from crescando.engine import paging
 from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.statement.relations import JoinRefusedError, Lack, encode_copy
+from crescando.engine.statement.relations import JoinRefusedError, Lack, encode_copy, narrowed
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.engine.statement.shape import Column, Term
 from crescando.expressions.binder.sizes import bytes_of_all
@@ -65,7 +65,7 @@ class _Result:
     share: float
 
     def encoded(self, indexes: Sequence[int]) -> bytes:
-        return encode_copy(range(len(indexes)), [self.columns[each] for each in indexes])
+        return encode_copy(range(len(indexes)), [narrowed(self.columns[each]) for each in indexes])
 
 
 class Execution:
