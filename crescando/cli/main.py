@@ -101,7 +101,8 @@ def _parser() -> argparse.ArgumentParser:
     demo.add_argument(
         "--quick",
         action="store_true",
-        help=f"load only {QUICK_ROWS:,} flights and default to {QUICK_OPERATIONS:,} operations",
+        help=f"load only {QUICK_ROWS:,} flights, default to {QUICK_OPERATIONS:,} operations, "
+        "and do not wait for the kernels to be compiled",
     )
     demo.add_argument(
         "--cluster",
@@ -139,9 +140,9 @@ def _positive(text: str) -> int:
 
 
 def _demo(args: argparse.Namespace) -> int:
-    from crescando.demo.comparison import SECONDS, compare
+    from crescando.demo.comparison import SECONDS, compare, compile_kernels
     from crescando.demo.comparison_report import print_comparison, print_comparison_heading
-    from crescando.demo.progress import NoProgress, bars, spinner
+    from crescando.demo.progress import NoProgress, bars, long_wait, spinner
     from crescando.demo.report import print_drill_heading, print_report
     from crescando.demo.runner import DemoPlan, open_embedded, run
     from crescando.demo.statements import TABLE
@@ -154,6 +155,9 @@ def _demo(args: argparse.Namespace) -> int:
         rows=QUICK_ROWS if quick else None,
     )
     comparison, seconds = None, SECONDS / 3 if quick else SECONDS
+    if not quick and not args.cluster:
+        with long_wait() as announce:
+            compile_kernels(announce)
     if args.json and not args.cluster:
         comparison = compare(plan.seed, plan.rows, seconds, lambda _: None)
     elif not args.cluster:

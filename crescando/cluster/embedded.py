@@ -52,6 +52,7 @@ from crescando.transport.base import NetworkTransport
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
+from crescando.warming import load_linked
 
 if TYPE_CHECKING:
     from crescando.administration.status import ClusterStatus, ProcessStatus
@@ -101,6 +102,7 @@ class Cluster(Administration):
         self._leader: ProcessId | None = None
         self._store: object = None  # It stays open while the program refers to its cluster.
         require_native_threads()
+        self._lacks_kernels = components.uses_kernels and not load_linked()
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())
@@ -155,7 +157,7 @@ class Cluster(Administration):
             self._routers.start(me)
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
-        if self.components.uses_kernels:
+        if self._lacks_kernels:
             load_kernels_on_demand(self._processes, self._loop.scheduler)
 
     def _stop(self) -> None:
@@ -178,14 +180,14 @@ class Cluster(Administration):
             backend.returned_bytes_max = None
         return backend
 
-    def serve(self, address: str, tls: Path | str | None) -> str:
-        """Accept connections from remote clients; see `Store.serve`."""
+    def serve(self, address: str, tls: Path | str | None, lifetime: timedelta | None = None) -> str:
+        """Accept remote clients; see `Store.serve`. `lifetime` is that of a certificate that `tls` issues."""
         from crescando.cluster.served import LIFETIME, published
 
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
         if tls is not None:
-            return self._listen(address, None, tls)
+            return self._listen(address, lifetime, tls)
         if self.path is None:
             raise SpecError("a store without a data directory needs certificates; use serve(tls=...)")
         try:

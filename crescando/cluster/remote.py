@@ -71,6 +71,7 @@ from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import SCHEME
 from crescando.types import FULL_RING, KeyRange, ProcessId
+from crescando.warming import load_linked
 
 logger = get_logger(__name__)
 
@@ -605,6 +606,7 @@ def connect(
         raise SpecError("a cluster URL needs tls, the client's credentials file or its directory")
     checked_atomic(atomic_statements)
     checked_dialect(dialect)
+    load_linked()  # A client merges results and encodes loads with them.
     cluster = RemoteCluster(
         entries,
         client_credentials(tls, client) if directory is None else ServedCredentials(directory),

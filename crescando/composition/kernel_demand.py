@@ -1,4 +1,8 @@
-"""Load the compiled kernels of an embedded store only when that repays its seconds and its memory."""
+"""When an embedded store loads the compiled kernels.
+
+Linked kernels load at once. Others are compiled, or loaded by numba, only when that repays the seconds and
+the memory.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from functools import partial
 
 from crescando.composition.hosting import Processes
 from crescando.runtime.loop import LoopScheduler
+from crescando.warming import warm_kernels
 
 ROWS = 50_000
 """A store of this size loads them, after the wait that spares a short program."""
@@ -25,8 +30,6 @@ def load_kernels_on_demand(processes: Processes, scheduler: LoopScheduler) -> No
 
     is_busy = total("cycle_us", "direct_us", "lookup_us") >= BUSY_S * 1e6
     if is_busy or total("rows", "staged_rows") >= ROWS:
-        from crescando.warming import warm_kernels
-
         loader = warm_kernels(may_wait=not is_busy)
         if is_busy or loader is None or not loader.is_alive():
             return

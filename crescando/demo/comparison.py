@@ -22,13 +22,13 @@ from crescando.demo.flights import NAMES, Flights, load_flights
 from crescando.demo.queries import FILTERED, N_KINDS, Query, queries, sample_rows
 from crescando.demo.runner import LOAD_TIMEOUT_S
 from crescando.demo.statements import TABLE, table_schema, to_columns
-from crescando.warming import compiling, warm_kernels
+from crescando.warming import compiling, progress, warm_kernels
 
 CLIENTS = 256
 SECONDS = 3.0
 """The duration of the concurrent run. Each run with one client takes half as long."""
 
-_KERNEL_WAIT_S = 60.0
+_KERNEL_WAIT_S, _KERNEL_POLL_S = 60.0, 0.5
 
 _Rows = list[tuple[Any, ...]]
 _Timed = tuple[Query, _Rows, float]
@@ -92,6 +92,20 @@ def compare(seed: int, n_rows: int | None, seconds: float, announce: Callable[[s
     return Comparison(
         n_loaded, tuple(found), kernels, was_compiling, example, n_distinct, len(checked), differences
     )
+
+
+def compile_kernels(announce: Callable[[str], object]) -> None:
+    """Wait until the kernels are compiled, if that is necessary and possible, and `announce` the progress."""
+    if compiling() is None or (loader := warm_kernels()) is None:
+        return
+    announced = ""
+    while loader.is_alive():
+        n_done, n_modules = progress()
+        state = f"{n_done} of {n_modules} modules" if n_done < n_modules else "linking"
+        if state != announced:
+            announce(f"compiling the scan kernels, once on this machine (--quick does not wait): {state}")
+            announced = state
+        loader.join(_KERNEL_POLL_S)
 
 
 def _load(store: Any, peer: sqlite3.Connection, flights: Flights) -> None:

@@ -43,6 +43,19 @@ def spinner() -> Iterator[Callable[[str], object]]:
 
 
 @contextmanager
+def long_wait() -> Iterator[Callable[[str], object]]:
+    """Like `spinner`, but on standard error, and with one line for each call if that is not a terminal."""
+    from rich.console import Console
+
+    console = Console(stderr=True)
+    if console.is_terminal:
+        with console.status("starting", refresh_per_second=2) as status:
+            yield status.update
+    else:
+        yield console.out
+
+
+@contextmanager
 def bars() -> Iterator[ProgressReporter]:
     """Yield a reporter that draws one progress bar per phase."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn

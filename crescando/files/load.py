@@ -69,7 +69,7 @@ from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type
 from crescando.types import NAMELESS
 from crescando.warming import hasten
-from crescando.warming.cache import FOR_LOADS
+from crescando.warming.sources import FOR_LOADS
 
 LEASE_S = 600.0
 """How long the rows of a killed loader stay staged, and how long a commit may take."""

@@ -1,11 +1,12 @@
-"""Background compilation of the scan kernels.
+"""Loading and background compilation of the scan kernels.
 
-Scans use the NumPy kernels until the compiled ones are ready, so no query waits for the compiler. One
-low-priority subprocess compiles them into a cache directory, the most used first, and each process loads
-every module from there in a thread as soon as it is ready. Without numba or a writable cache, the NumPy
-kernels stay in use and the reason is logged. Both sets of kernels return the same results.
+Linked kernels load in milliseconds, when a store opens. A platform wheel contains them. An installation from
+source starts on the NumPy kernels, so no query waits for the compiler: one low-priority subprocess compiles
+into a cache directory, the most used modules first, and then links them. Until then, or on a machine that
+cannot link, each process loads the modules with numba in a thread. Without numba or a writable cache, the
+NumPy kernels stay in use and the reason is logged. Both sets of kernels return the same results.
 
-Reading order: this file, cache, assistant, locator, boxing.
+Reading order: this file, linked, sources, cache, compiler, assistant, locator, boxing, toolchain, linking.
 """
 
 from __future__ import annotations
@@ -13,18 +14,18 @@ from __future__ import annotations
 import gc
 import importlib.util
 import os
-import subprocess
 import sys
 import threading
 from pathlib import Path
+from typing import Literal
 
 from crescando._clock import time
 from crescando._logs import get_logger
 from crescando.engine import kernels
 from crescando.runtime.children import python_command
-from crescando.warming import cache
-from crescando.warming.assistant import Assistant
+from crescando.warming import cache, compiler, linked
 from crescando.warming.cache import folder
+from crescando.warming.sources import compiled_modules
 
 __all__ = ["VARIABLE", "compiling", "folder", "load", "main", "warm_kernels"]
 
@@ -36,7 +37,7 @@ _COMPILE_LIMIT_S = 3600.0
 _POLL_S = 0.5
 
 _WAIT_S, _WAIT_POLL_S = 3.0, 0.05
-"""Loading holds the interpreter lock for about as long as this wait, which a short program cannot recoup."""
+"""numba holds the interpreter lock for about as long as this wait, which a short program cannot recoup."""
 
 _log = get_logger(__name__)
 _lock = threading.Lock()
@@ -46,10 +47,63 @@ _urgent: tuple[str, ...] | None = None
 _loading = threading.RLock()
 """Held while a module is imported. A fork would copy it half imported, with its locks and numba's held."""
 _awaits_compiler = False
+_linked: Literal["untried", "loaded", "unavailable"] = "untried"
+
+
+def load_linked() -> bool:
+    """Activate the linked kernels of the wheel or the cache, once per process. Return whether they loaded."""
+    global _linked
+    if _linked == "untried" and not _is_disabled():
+        with _loading:
+            if _linked == "untried":
+                _linked = "loaded" if _load_bundled() or _load_cached() else "unavailable"
+    return _linked == "loaded"
+
+
+def _load_bundled() -> bool:
+    if not linked.BUNDLED.exists():
+        return False
+    try:
+        _activate(linked.BUNDLED)
+    except ImportError as error:
+        # With numba, they are compiled as in an installation from source.
+        if _why_unavailable():
+            _log.warning(
+                "using the slower NumPy kernels, because those in %s cannot run: %s; "
+                "install crescando[kernels] to compile them on this machine",
+                linked.BUNDLED,
+                error,
+            )
+        return False
+    return True
+
+
+def _load_cached(directory: Path | None = None) -> bool:
+    if _why_unavailable():
+        return False
+    try:
+        _activate(cache.linked_folder(directory or folder()))
+    except (ImportError, RuntimeError):  # Not linked yet, a file system that forbids execution, or no home.
+        return False
+    return True
+
+
+def _activate(linked_folder: Path) -> None:
+    for module in linked.load(linked_folder):
+        kernels.switch_in(module)
+    kernels.use("numba")
+
+
+def is_bundled() -> bool:
+    """Return whether this installation contains kernels that can run here."""
+    try:
+        return bool(linked.load(linked.BUNDLED))
+    except ImportError:
+        return False
 
 
 def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.Thread | None:
-    """Start preparing the compiled kernels in the background, once per process.
+    """Load the linked kernels, or else start preparing the compiled ones in the background, once per process.
 
     Parameters
     ----------
@@ -57,7 +111,7 @@ def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.
         Whether to compile the kernels if they are not cached. If False, the thread waits
         for another process to do so; the launcher compiles once for all its nodes.
     may_wait : bool
-        Whether to wait three seconds before loading cached kernels, unless a later call needs them.
+        Whether to wait three seconds before numba loads cached kernels, unless a later call needs them.
 
     Returns
     -------
@@ -65,17 +119,18 @@ def warm_kernels(*, compiles: bool = True, may_wait: bool = False) -> threading.
         The background thread, or None if ``CRESCANDO_KERNELS=numpy``.
     """
     global _thread
+    load_linked()
     if not may_wait and _urgent is None:
         hasten()
     with _lock:
-        if _thread is None and os.environ.get(VARIABLE, "") != "numpy":
+        if _thread is None and not _is_disabled():
             _thread = threading.Thread(target=_warm, args=(compiles,), name="crescando-warming", daemon=True)
             _thread.start()
         return _thread
 
 
 def hasten(first: tuple[str, ...] = ()) -> None:
-    """End the wait before cached kernels are loaded, and begin with the modules `first`."""
+    """End the wait before numba loads cached kernels, and begin with the modules `first`."""
     global _urgent
     _urgent = first
 
@@ -86,77 +141,52 @@ def is_loading() -> bool:
 
 
 def compiling() -> list[str] | None:
-    """Return the command that compiles the kernels, or None if they are cached, disabled or unavailable."""
-    if os.environ.get(VARIABLE, "") == "numpy" or _why_unavailable():
+    """Return the command that compiles the kernels, or None if they are ready, disabled or unavailable."""
+    if _is_disabled() or _why_unavailable() or is_bundled():
         return None
     directory = folder()
-    return None if cache.is_ready(directory) else _command(directory)
+    return None if compiler.is_finished(directory) else _command(directory)
+
+
+def progress() -> tuple[int, int]:
+    """Return the number of modules that have been compiled, and the number of all."""
+    return len(cache.ready_modules(folder())), len(compiled_modules())
 
 
 def load(directory: Path, *, publishes: bool = False) -> None:
     """Load and activate the compiled kernels, compiling them into `directory` if necessary.
 
-    The compiler `publishes` each module, so that other processes can load it before the rest is ready.
+    If it `publishes` each module, other processes can load it before the rest is ready.
     """
-    with Assistant(directory, is_wanted=publishes) as assistant:
-        for n_done, name in enumerate(cache.compiled_modules(), 1):
-            assistant.deliver(name)
-            load_module(directory, name)
-            if publishes:
-                cache.mark_ready(directory, n_done)
+    if publishes:
+        compiler.compile_modules(directory)
+    with _loading:
+        if _load_bundled() or _load_cached(directory):
+            return
+    for name in compiled_modules():
+        _load_module(directory, name)
     kernels.use("numba")
 
 
-def load_module(directory: Path, name: str) -> None:
-    """Import one module of compiled kernels and switch it in, compiling it into `directory` if necessary."""
+def _load_module(directory: Path, name: str) -> None:
     with _loading:
-        import numba
-
-        from crescando.warming import boxing, locator
-
-        if getattr(numba.config, "DISABLE_JIT", False):
-            raise OSError("numba's compiler is disabled by DISABLE_JIT")
-        locator.install(directory)
-        with boxing.uninterruptible_results():
-            module = importlib.import_module(f"{kernels.__name__}.{name}")
-        kernels.switch_in(module.__name__)
+        kernels.switch_in(compiler.import_module(directory, name))
 
 
 def _load_ready(directory: Path) -> None:
     """Switch in the modules that the compiler has finished so far."""
     for name in cache.ready_modules(directory):
         if f"{kernels.__name__}.{name}" not in sys.modules:
-            load_module(directory, name)
+            _load_module(directory, name)
 
 
 def main(directory: Path, *, waits: bool = True) -> None:
     """Compile the kernels into `directory`. If another process is doing so, wait for it or return."""
-    from filelock import Timeout
-
-    if hasattr(os, "nice"):
-        os.nice(10)
-    if cache.is_ready(directory):
-        return
-    directory.mkdir(parents=True, exist_ok=True)
-    try:
-        # A short wait outlasts a process that only tests the lock.
-        with cache.compiler_lock(directory).acquire(timeout=-1 if waits else 0.2):
-            if not cache.is_ready(directory):
-                _compile(directory)
-    except Timeout:
-        return
+    compiler.run(directory, waits=waits)
 
 
-def _compile(directory: Path) -> None:
-    cache.discard_damaged(directory)
-    try:
-        load(directory, publishes=True)
-    except ImportError:
-        raise
-    except Exception:  # noqa: BLE001  # A damaged file without a checksum fails in any way that pickle can.
-        cache.clear(directory)
-        load(directory, publishes=True)
-    cache.mark_ready(directory)
+def _is_disabled() -> bool:
+    return os.environ.get(VARIABLE, "") == "numpy"
 
 
 def _why_unavailable() -> str | None:
@@ -175,34 +205,41 @@ def _command(directory: Path) -> list[str]:
 
 def _warm(compiles: bool) -> None:
     try:
-        # If nothing is cached, even a short program must start the compiler.
-        load_at_s = time.monotonic() + (_WAIT_S if cache.is_probably_ready() else 0)
-        while _urgent is None and time.monotonic() < load_at_s:
-            time.sleep(_WAIT_POLL_S)
+        if _linked != "loaded":
+            _compile_and_load(compiles)
         with _loading:
             # Otherwise a standby imports it in the scan thread, when its first rows arrive.
             importlib.import_module("numpy.ma")
-        if reason := _why_unavailable():
-            _log.info("%s: using the NumPy kernels; results are the same", reason)
-            return
-        with _loading:
-            importlib.import_module("llvmlite.binding")
-        directory = folder()
-        end_s = time.monotonic() + _COMPILE_LIMIT_S
-        while not cache.is_ready(directory):
-            if time.monotonic() > end_s:
-                raise OSError(f"timed out after {_COMPILE_LIMIT_S:.0f} s waiting for the compiler process")
-            if compiles and not _is_being_compiled(directory):
-                _run_compiler(directory)
-            else:
-                _follow_compiler(directory)
-        for name in _urgent or ():
-            load_module(directory, f"{name}_compiled")
-        load(directory)
-        if gc.isenabled():
-            gc.collect(1)  # Otherwise a statement would pause while numba's many objects are promoted.
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
-        _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
+        _log.warning("using the slower NumPy kernels: %s", cache.explained(error))
+
+
+def _compile_and_load(compiles: bool) -> None:
+    if reason := _why_unavailable():
+        _log.info("%s: using the NumPy kernels; results are the same", reason)
+        return
+    directory = folder()
+    # If nothing is cached, even a short program must start the compiler.
+    load_at_s = time.monotonic() + (_WAIT_S if compiler.is_finished(directory) else 0)
+    while _urgent is None and time.monotonic() < load_at_s:
+        time.sleep(_WAIT_POLL_S)
+    end_s = time.monotonic() + _COMPILE_LIMIT_S
+    while not compiler.is_finished(directory):
+        # A cache that is complete but read-only cannot be linked, and numba can load it.
+        if cache.is_ready(directory) and not os.access(directory, os.W_OK):
+            break
+        if time.monotonic() > end_s:
+            raise OSError(f"timed out after {_COMPILE_LIMIT_S:.0f} s waiting for the compiler process")
+        if compiles and not _is_being_compiled(directory):
+            _run_compiler(directory)
+        else:
+            _follow_compiler(directory)
+    if not cache.linked_folder(directory).exists():
+        for name in _urgent or ():
+            _load_module(directory, f"{name}_compiled")
+    load(directory)
+    if gc.isenabled():
+        gc.collect(1)  # Otherwise a statement would pause while numba's many objects are promoted.
 
 
 def _follow_compiler(directory: Path) -> None:
@@ -225,6 +262,8 @@ def _is_being_compiled(directory: Path) -> bool:
 
 
 def _run_compiler(directory: Path) -> None:
+    import subprocess
+
     # The output goes to a file, because the compiler outlives a short script and would lose a pipe.
     log = directory / "compiler.log"
     with log.open("wb") as output:
@@ -232,8 +271,8 @@ def _run_compiler(directory: Path) -> None:
     while (code := child.poll()) is None:
         _follow_compiler(directory)
     if code:
-        last = log.read_text(errors="replace").strip().splitlines()[-1:] or [f"exit code {code}"]
-        raise OSError(f"compilation failed: {last[0]}")
+        last = log.read_text(errors="replace").strip().splitlines()[-1:]
+        raise OSError(last[0] if last else f"the compiler exited with status {code}")
 
 
 def _reset_after_fork() -> None:

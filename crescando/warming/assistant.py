@@ -5,27 +5,30 @@ from __future__ import annotations
 import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from crescando.cgroups import usable_cores
 from crescando.runtime.children import python_command
-from crescando.warming.cache import LAST
+from crescando.warming.cache import ASSISTANT
+from crescando.warming.sources import LAST
 
 MODULES = tuple(f"{name}_compiled" for name in LAST)
 """The last modules, which take about as long as all others together."""
 
 
 class Assistant(ExitStack):
-    """Compiles the `MODULES` that `directory` lacks, if it `is_wanted` and there is a second core."""
+    """Compiles the `MODULES` that `directory` lacks, if there is a second core.
 
-    def __init__(self, directory: Path, *, is_wanted: bool) -> None:
+    It works in a subdirectory, where it resumes after an interruption.
+    """
+
+    def __init__(self, directory: Path) -> None:
         super().__init__()
         self._directory = directory
+        self._own = directory / ASSISTANT
         self._child: subprocess.Popen[bytes] | None = None
         missing = [name for name in MODULES if not any(directory.glob(f"{name}.*"))]
-        if is_wanted and missing and usable_cores() > 1:
+        if missing and usable_cores() > 1:
             with suppress(OSError):
-                self._own = Path(self.enter_context(TemporaryDirectory(dir=directory)))
                 command = python_command("crescando.warming", str(self._own), "--only", *missing)
                 self._child = self.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL))
                 self.callback(self._child.kill)

@@ -1,61 +1,40 @@
-"""The directory that holds the compiled kernels.
+"""The directory that holds the compiled kernels of an installation from source.
 
 The file ``ready`` lists the modules that have been compiled, and a checksum of every file. A process loads
 a module only if it is listed and all checksums match, because numba would otherwise compile it in the calling
-process. Until then it uses that module's NumPy kernels.
+process. Until then it uses that module's NumPy kernels. Once all are compiled, they are linked into a
+subdirectory, which later processes load instead.
 """
 
 from __future__ import annotations
 
-import hashlib
-import importlib.metadata
+import errno
+import importlib.util
+import itertools
 import json
 import os
-import platform
-import re
-import sys
+import shutil
 import zlib
 from contextlib import suppress
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from crescando.engine import kernels
+from crescando.warming.sources import compiled_modules, kernels_digest
 
 if TYPE_CHECKING:
     from filelock import BaseFileLock
 
-SOURCES = Path(kernels.__file__).resolve().parent
-
-FIRST = (
-    "program_columns",
-    "program_groups",
-    "programs",
-    "comparing",
-    "rows",
-    "zones",
-    "limits",
-    "query_sets",
-    "reducing",
-    "grouping",
-    "merging",
-    "packing",
-    "sequential_codes",
-    "posting",
-    "strings",
-    "string_offsets",
-    "ranking",
-)
-"""The modules in the order of their use, in which they are compiled. The others follow."""
-
-LAST = "probing", "searching", "string_codes"
-"""The modules that come after those, because a second process compiles them."""
-
-FOR_LOADS = "string_offsets", "strings", "string_codes", "packing", "sequential_codes", "hashing"
-"""The modules that loads and transfers use."""
+ASSISTANT = "assistant"
+"""The subdirectory of the second compiler."""
 
 _READY = "ready"
-_BOXING = Path(__file__).with_name("boxing.py")
-_IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
+
+_UNWRITABLE = errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR, errno.ENOSPC
+
+_PROCESSOR_FIELDS = "vendor_id", "cpu family", "model", "flags", "Features", "CPU implementer", "CPU part"
+_VECTOR_FEATURES = "AVX", "AVX2", "AVX512F", "AVX512VBMI2", "ASIMDDP", "SVE"
+_PROCESSOR_VARIABLES = "NUMBA_CPU_NAME", "NUMBA_CPU_FEATURES", "NUMBA_ENABLE_AVX"
 
 
 def folder() -> Path:
@@ -65,40 +44,28 @@ def folder() -> Path:
     """
     if fixed := os.environ.get("CRESCANDO_KERNEL_CACHE"):
         return Path(fixed).absolute()
-    return _root() / _key()
-
-
-def _root() -> Path:
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
-    return Path(base).absolute() / "crescando" / "kernels"
+    return Path(base).absolute() / "crescando" / "kernels" / _key()
 
 
-def is_probably_ready() -> bool:
-    """Return whether this interpreter's kernels were compiled, without the cost of importing LLVM."""
-    pattern = f"{sys.implementation.cache_tag}-*-{source_digest(*compiled_modules())}/{_READY}"
-    return not os.environ.get("CRESCANDO_KERNEL_CACHE") and any(_root().glob(pattern))
+def linked_folder(directory: Path) -> Path:
+    """Return the folder of the linked kernels. Machines of several kinds may share a fixed `directory`."""
+    return directory / f"linked-{_machine_key()}"
 
 
-def source_digest(*modules: str) -> str:
-    """Return a digest of kernel modules and the sources whose code numba copies into them."""
-    sources = {_BOXING.name: _BOXING.read_bytes()}
-    pending = list(modules)
-    while pending:
-        if (name := pending.pop()) not in sources:
-            sources[name] = (SOURCES / f"{name}.py").read_bytes()
-            pending += [each.decode() for each in _IMPORTED.findall(sources[name])]
-    return hashlib.blake2b(repr(sorted(sources.items())).encode(), digest_size=8).hexdigest()
+def link_failure(directory: Path) -> Path:
+    """Return the file that holds the error of the last attempt to link. Its presence prevents a retry."""
+    return directory / "link.log"
 
 
-def compiled_modules() -> list[str]:
-    """Return the names of the modules that hold compiled kernels, the most used first."""
-    names = sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
-    return sorted(names, key=_place_of)
-
-
-def _place_of(module: str) -> int:
-    name = module.removesuffix("_compiled")
-    return len(FIRST) + 1 + LAST.index(name) if name in LAST else (*FIRST, name).index(name)
+def explained(error: Exception) -> str:
+    """Return the message of a failure to compile, with the remedy if the cache is not writable."""
+    if isinstance(error, OSError) and error.errno in _UNWRITABLE and error.filename:
+        return (
+            f"cannot write to {error.filename}: {error.strerror}; "
+            "set XDG_CACHE_HOME to a writable directory, or install a platform wheel"
+        )
+    return str(error)
 
 
 def compiler_lock(directory: Path) -> BaseFileLock:
@@ -129,6 +96,15 @@ def discard_damaged(directory: Path) -> None:
     (directory / _READY).unlink(missing_ok=True)
 
 
+def remove_leftovers(directory: Path) -> None:
+    """Remove the temporary files of compilers that were interrupted."""
+    for path in directory.glob("*.nb[ic].tmp*"):
+        path.unlink(missing_ok=True)
+    for path in directory.iterdir():
+        if path.is_dir() and (path.name == ASSISTANT or path.name.endswith(".tmp")):
+            shutil.rmtree(path, ignore_errors=True)
+
+
 def clear(directory: Path) -> None:
     """Remove all compiled code."""
     for path in [directory / _READY, *_files(directory)]:
@@ -145,18 +121,37 @@ def mark_ready(directory: Path, n_modules: int | None = None) -> None:
 
 
 def _key() -> str:
-    from llvmlite import binding
+    return f"{_machine_key()}-numba-{_numba_key()}-{kernels_digest()}"
 
-    name, features = map(os.environ.get, ("NUMBA_CPU_NAME", "NUMBA_CPU_FEATURES"))
-    processor = [name or binding.get_host_cpu_name(), name, features]
+
+def _machine_key() -> str:
+    """Identify the interpreter and the processor, without the cost of importing LLVM."""
+    # Unlike the tag of its bytecode, this suffix marks a free-threaded interpreter.
+    interpreter = EXTENSION_SUFFIXES[0].split(".")[1]
+    name, features, _ = settings = [os.environ.get(each) for each in _PROCESSOR_VARIABLES]
     # numba takes the host's features unless they are set, or the processor is generic.
-    if features is None and (name or "").lower() != "generic":
-        with suppress(RuntimeError):  # LLVM cannot list the features on every platform.
-            processor += [binding.get_host_cpu_features().flatten(), os.environ.get("NUMBA_ENABLE_AVX")]
-    return (
-        f"{sys.implementation.cache_tag}-{platform.machine()}-{zlib.crc32(repr(processor).encode()):08x}"
-        f"-numba-{importlib.metadata.version('numba')}-{source_digest(*compiled_modules())}"
-    )
+    is_portable = name is not None and (features is not None or name.lower() == "generic")
+    processor = settings if is_portable else [*settings, *_host_processor()]
+    return f"{interpreter}-{zlib.crc32(repr(processor).encode()):08x}"
+
+
+def _host_processor() -> list[str]:
+    # NumPy asks the processor itself, which may be emulated, but knows only the vector instructions.
+    features = getattr(importlib.import_module("numpy._core._multiarray_umath"), "__cpu_features__", {})
+    found = [name for name in _VECTOR_FEATURES if features.get(name)]
+    with suppress(OSError), open("/proc/cpuinfo") as lines:
+        first_core = itertools.takewhile(str.strip, lines)
+        found += [line for line in first_core if line.partition(":")[0].strip() in _PROCESSOR_FIELDS]
+    return found
+
+
+def _numba_key() -> str:
+    """Identify numba's version by its file, which is much faster than `importlib.metadata`."""
+    spec = importlib.util.find_spec("numba")
+    if spec is None or spec.origin is None:
+        return "none"
+    checksum = _checksum(Path(spec.origin).with_name("_version.py"))
+    return f"{checksum or 0:08x}"
 
 
 def _files(directory: Path) -> list[Path]:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando import warming
+from crescando.cluster import embedded
 from crescando.composition import kernel_demand
 
 QUERY = """
@@ -64,7 +64,14 @@ def run(program, path):
 def test_one_query_imports_no_other_feature(tmp_path):
     modules = set(run(QUERY, tmp_path).split())
     libraries = {"numba", "numexpr", "pyarrow", "duckdb", "cryptography", "filelock"}
-    features = ("query.ddl", "query.writes", "query.cut.plan", "transactions.dispatcher", "warming", "nodes")
+    features = (
+        "query.ddl",
+        "query.writes",
+        "query.cut.plan",
+        "transactions.dispatcher",
+        "warming.linking",
+        "nodes",
+    )
     features += ("engine.functions.built_in", "engine.functions.strings")
     assert "crescando.query.executor" in modules
     assert not modules & {*libraries, *(f"crescando.{each}" for each in features)}
@@ -83,9 +90,12 @@ def test_the_functions_do_not_depend_on_which_module_is_imported_first(tmp_path)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_kernels_load_for_many_rows_or_much_work(monkeypatch, is_busy):
+def test_unlinked_kernels_load_for_many_rows_or_much_work(monkeypatch, is_busy):
     calls, called = [], threading.Event()
-    monkeypatch.setattr(warming, "warm_kernels", lambda may_wait: calls.append(may_wait) or called.set())
+    monkeypatch.setattr(embedded, "load_linked", lambda: False)
+    monkeypatch.setattr(
+        kernel_demand, "warm_kernels", lambda may_wait: calls.append(may_wait) or called.set()
+    )
     with crescando.open() as store:
         table = store.create_table("t", like={"id": [1]}, primary_key="id")
         table.insert({"id": np.arange(1, kernel_demand.ROWS)}).result()

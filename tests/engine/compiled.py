@@ -6,6 +6,7 @@ the sources, which takes a core for minutes.
 
 from __future__ import annotations
 
+import importlib.util
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,19 +19,22 @@ import pytest
 from crescando import warming
 from crescando.engine import kernels
 
+HAS_COMPILED_KERNELS = warming.is_bundled() or importlib.util.find_spec("numba") is not None
+
 
 def compiled_module(module: ModuleType) -> ModuleType:
     """Return the compiled counterpart of a kernel module, without changing the kernel set in use."""
     _load()
-    return sys.modules[f"{module.__name__}_compiled"]
+    return kernels._modules[module.__name__]
 
 
 @cache
 def _load() -> None:
     """Import the compiled kernels; the first process compiles them, the others wait."""
-    pytest.importorskip("numba")
+    if not HAS_COMPILED_KERNELS:
+        pytest.skip("numba is not installed")
     before, place = kernels.active(), warming.folder()
-    command = [sys.executable, "-m", "crescando.warming", str(place)]
+    command = [sys.executable, "-m", "crescando.warming"]
     # If this fails, `load` repeats the work in this process and shows the error.
     subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
     warming.load(place)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import importlib.util
 from collections.abc import Iterator
 
 import pytest
 
-from tests.engine.compiled import using
+from tests.engine.compiled import HAS_COMPILED_KERNELS, using
 
 
 @pytest.fixture(params=["numpy", "numba"])
@@ -19,6 +18,6 @@ def kernel_set(request: pytest.FixtureRequest) -> Iterator[str]:
 
 @pytest.fixture
 def kernels_in_turn(chunk: int) -> Iterator[str]:
-    """Run every other chunk of a long test on the compiled kernels, where numba is installed."""
-    with using("numba" if chunk % 2 and importlib.util.find_spec("numba") else "numpy") as name:
+    """Run every other chunk of a long test on the compiled kernels, where there are any."""
+    with using("numba" if chunk % 2 and HAS_COMPILED_KERNELS else "numpy") as name:
         yield name

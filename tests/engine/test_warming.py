@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from crescando import warming
-from crescando.engine.kernels import comparing, probing
-from crescando.warming import assistant, cache
+from crescando.engine.kernels import comparing
+from crescando.warming import assistant, cache, compiler, sources, toolchain
 from tests.engine.compiled import compiled_module
 from tests.scale import full_only
 
@@ -24,11 +24,17 @@ logging.basicConfig(level=logging.INFO, stream=sys.stderr, format="%(name)s %(me
 from crescando import warming
 from crescando.engine import kernels
 thread = warming.warm_kernels()
-assert kernels.active() == "numpy"
 if thread is not None:
     thread.join()
 print(kernels.active())
 """
+
+
+@pytest.fixture
+def without_linker(monkeypatch):
+    """A machine without a C compiler, on which this process has not loaded linked kernels."""
+    monkeypatch.setenv("CC", "/nonexistent/cc")
+    monkeypatch.setattr(warming, "_linked", "unavailable")
 
 
 def _run(**environment: str) -> subprocess.CompletedProcess[str]:
@@ -42,7 +48,6 @@ def test_the_numpy_kernels_stay_where_they_are_asked_for() -> None:
     assert done.stdout.split() == ["numpy"]
 
 
-@full_only
 @pytest.mark.slow
 def test_a_place_that_cannot_be_written_to_means_numpy_and_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
@@ -50,7 +55,8 @@ def test_a_place_that_cannot_be_written_to_means_numpy_and_one_line(tmp_path: Pa
     assert done.stdout.split() == ["numpy"]
     told = [line for line in done.stderr.splitlines() if line.startswith("crescando.warming")]
     assert len(told) == 1
-    assert "NumPy kernels" in told[0]
+    assert f"NumPy kernels: cannot write to {tmp_path}" in told[0]
+    assert "set XDG_CACHE_HOME" in told[0]
 
 
 @pytest.mark.slow
@@ -66,14 +72,15 @@ def test_a_broken_numba_means_numpy_and_one_line(tmp_path: Path) -> None:
     assert "no LLVM on this machine" in told[0]
 
 
-def test_only_one_of_several_processes_compiles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_of_several_processes_compiles(tmp_path, monkeypatch, without_linker):
     compiling: list[Path] = []
 
-    def load(place: Path, *, publishes: bool) -> None:
+    def compile_modules(place):
         compiling.append(place)
         time.sleep(0.05)
+        cache.mark_ready(place)
 
-    monkeypatch.setattr(warming, "load", load)
+    monkeypatch.setattr(compiler, "compile_modules", compile_modules)
     monkeypatch.setattr(os, "nice", lambda _: 0)
     threads = [threading.Thread(target=warming.main, args=(tmp_path,)) for _ in range(4)]
     for thread in threads:
@@ -85,15 +92,14 @@ def test_only_one_of_several_processes_compiles(tmp_path: Path, monkeypatch: pyt
     assert cache.is_ready(tmp_path)
 
 
-def test_who_must_not_compile_takes_what_others_have_compiled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_who_must_not_compile_takes_what_others_have_compiled(tmp_path, monkeypatch, without_linker):
     pytest.importorskip("numba")
     loaded: list[Path] = []
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setenv(warming.VARIABLE, "")
     monkeypatch.setattr(warming, "load", loaded.append)
     monkeypatch.setattr(warming, "_run_compiler", lambda _: pytest.fail("it compiles"))
+    monkeypatch.setattr(warming, "_load_ready", lambda _: None)  # It would compile into the empty directory.
     monkeypatch.setattr(warming, "_POLL_S", 0.01)
     place = warming.folder()
     assert warming.compiling()[-3:] == ["crescando.warming", str(place), "--no-wait"]
@@ -148,19 +154,71 @@ def test_a_damaged_cache_is_not_ready_and_keeps_its_sound_files(tmp_path, damage
 def test_the_cache_is_keyed_by_contents_and_not_by_path_or_age(tmp_path, monkeypatch):
     pytest.importorskip("numba")
     monkeypatch.delenv("CRESCANDO_KERNEL_CACHE", raising=False)
-    here, caller = warming.folder(), cache.source_digest("probing_compiled")
-    monkeypatch.setattr(cache, "SOURCES", shutil.copytree(cache.SOURCES, tmp_path / "copy"))
-    for source in cache.SOURCES.glob("*.py"):
+    here, caller = warming.folder(), sources.source_digest("probing_compiled")
+    monkeypatch.setattr(sources, "SOURCES", shutil.copytree(sources.SOURCES, tmp_path / "copy"))
+    monkeypatch.setattr(cache, "kernels_digest", sources.kernels_digest.__wrapped__)
+    for source in sources.SOURCES.glob("*.py"):
         os.utime(source, (0, 0))
     assert warming.folder() == here
 
-    with (cache.SOURCES / "unaligned.py").open("a") as inlined:
+    with (sources.SOURCES / "unaligned.py").open("a") as inlined:
         inlined.write("# changed")
     assert warming.folder() != here
-    assert cache.source_digest("probing_compiled") != caller
+    assert sources.source_digest("probing_compiled") != caller
 
 
-def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch):
+@pytest.mark.parametrize("change", ["interpreter", "processor"])
+def test_other_interpreters_and_processors_have_other_keys(tmp_path, monkeypatch, change):
+    monkeypatch.delenv("CRESCANDO_KERNEL_CACHE", raising=False)
+    before = warming.folder(), cache.linked_folder(tmp_path)
+    if change == "interpreter":
+        free_threaded = cache.EXTENSION_SUFFIXES[0].replace("-x86", "t-x86").replace("-aarch", "t-aarch")
+        monkeypatch.setattr(cache, "EXTENSION_SUFFIXES", [free_threaded])
+    else:
+        monkeypatch.setattr(cache, "_host_processor", lambda: ["another"])
+    assert {warming.folder(), cache.linked_folder(tmp_path)}.isdisjoint(before)
+
+
+def _copy_of_the_cache(folder):
+    """Return the environment of a process whose cache has the compiled kernels, but not the linked ones."""
+    compiled_module(comparing)
+    for path in [*warming.folder().glob("*.nb[ic]"), warming.folder() / "ready"]:
+        shutil.copy(path, folder)
+    return {"CRESCANDO_KERNEL_CACHE": str(folder), "CRESCANDO_KERNELS": ""}
+
+
+@pytest.mark.slow
+def test_numba_loads_the_kernels_on_a_machine_that_cannot_link(tmp_path):
+    done = _run(**_copy_of_the_cache(tmp_path), CC="/nonexistent/cc")
+    assert (done.stdout, done.stderr) == ("numba\n", "")
+    assert not (tmp_path / "compiler.log").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(toolchain.missing() is not None, reason="it cannot link")
+def test_a_failure_to_link_is_not_repeated_and_leaves_no_folders(tmp_path, monkeypatch):
+    from crescando.warming import linking
+
+    attempts = []
+
+    def link(*_):
+        attempts.append(1)
+        raise OSError("cc failed")
+
+    monkeypatch.setattr(linking, "link", link)
+    monkeypatch.setattr(compiler, "compile_modules", lambda place: cache.mark_ready(place))
+    monkeypatch.setattr(os, "nice", lambda _: 0)
+    for name in (cache.ASSISTANT, "linked-x.tmp"):
+        (tmp_path / name).mkdir()
+
+    for _ in range(2):
+        warming.main(tmp_path)
+
+    assert (attempts, cache.link_failure(tmp_path).read_text()) == ([1], "cc failed\n")
+    assert not any(each.is_dir() for each in tmp_path.iterdir())
+
+
+def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch, without_linker):
     pytest.importorskip("numba")
     loaded = []
     monkeypatch.setenv("CRESCANDO_KERNEL_CACHE", str(tmp_path))
@@ -192,8 +250,7 @@ def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
 
 @full_only
 @pytest.mark.slow
-def test_a_child_forked_while_the_kernels_load_gets_them():
-    compiled_module(probing)
+def test_a_child_forked_while_the_kernels_load_gets_them(tmp_path):
     program = """
 import os, sys, time
 from crescando import warming
@@ -207,7 +264,7 @@ if os.fork() == 0:
     os._exit(0)
 os.wait()
 """
-    environment = os.environ | {"CRESCANDO_KERNELS": ""}
+    environment = os.environ | _copy_of_the_cache(tmp_path) | {"CC": "/nonexistent/cc"}
     command = [sys.executable, "-c", program]
     assert subprocess.check_output(command, env=environment, timeout=300) == b"numba\n"
 
@@ -234,7 +291,7 @@ print(kernels.active(), kernels.selected(grouping.group_order) is grouping.group
         subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=120)
         == b"numpy True\n"
     )
-    assert cache.compiled_modules()[-3:] == list(assistant.MODULES)
+    assert sources.compiled_modules()[-3:] == list(assistant.MODULES)
 
 
 @full_only
@@ -242,7 +299,7 @@ def test_the_assistant_delivers_its_modules(tmp_path, monkeypatch):
     pytest.importorskip("numba")
     monkeypatch.setattr(assistant, "MODULES", ("posting_compiled",))
     monkeypatch.setattr(assistant, "usable_cores", lambda: 2)
-    with assistant.Assistant(tmp_path, is_wanted=True) as second:
+    with assistant.Assistant(tmp_path) as second:
         second.deliver("posting_compiled")
 
-    assert {path.name.partition(".")[0] for path in tmp_path.iterdir()} == {"posting_compiled"}
+    assert {path.name.partition(".")[0] for path in tmp_path.glob("*.nb?")} == {"posting_compiled"}

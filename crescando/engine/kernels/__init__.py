@@ -12,12 +12,13 @@ Invariants:
 - A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
   may therefore switch in a compiled module at any moment, even between two blocks of one scan.
 - Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
+  Their parameters are numbers, arrays or bytes, and are passed by position, so that they can be linked.
   They release the GIL, except for brief ones such as those of `rows`, `data_rows` and `sorting`.
 """
 
 from __future__ import annotations
 
-import sys
+from types import ModuleType
 from typing import Any, Literal
 
 from crescando.engine.kernels.base import F
@@ -25,6 +26,8 @@ from crescando.engine.kernels.base import F
 KernelSet = Literal["numpy", "numba"]
 
 _active: KernelSet = "numpy"
+_modules: dict[str, ModuleType] = {}
+"""The loaded modules of compiled kernels, by the names of their NumPy versions."""
 _early: set[str] = set()
 """The modules whose compiled kernels are in use before the whole set is."""
 _compiled: dict[Any, Any] = {}
@@ -37,21 +40,23 @@ def active() -> KernelSet:
 
 
 def use(kernel_set: KernelSet) -> None:
-    """Switch the kernel set. ``numba`` requires that all ``*_compiled`` modules have been imported."""
+    """Switch the kernel set. ``numba`` requires that all ``*_compiled`` modules were switched in."""
     global _active
     _active = kernel_set
     _early.clear()
 
 
-def switch_in(compiled_module: str) -> None:
-    """Use the kernels of one ``*_compiled`` module that has been imported, whatever the set in use."""
-    _early.add(compiled_module.removesuffix("_compiled"))
+def switch_in(module: ModuleType) -> None:
+    """Use the kernels of one ``*_compiled`` module, whatever the set in use."""
+    name = module.__name__.removesuffix("_compiled")
+    _modules[name] = module
+    _early.add(name)
 
 
 def compiled(module: str) -> Any:
     """Return a module of compiled kernels that have no NumPy version in this package, if it is in use."""
     name = f"{__name__}.{module}"
-    return sys.modules[f"{name}_compiled"] if _active == "numba" or name in _early else None
+    return _modules[name] if _active == "numba" or name in _early else None
 
 
 def selected(kernel: F) -> F:
@@ -61,5 +66,5 @@ def selected(kernel: F) -> F:
     try:
         found: F = _compiled[kernel]
     except KeyError:
-        found = _compiled[kernel] = getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)
+        found = _compiled[kernel] = getattr(_modules[kernel.__module__], kernel.__name__)
     return found

@@ -35,7 +35,7 @@ from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
 from crescando.transport.causes import REFUSED
 from crescando.transport.handshake import OTHER_PROTOCOL
-from crescando.warming import VARIABLE, compiling
+from crescando.warming import VARIABLE, compiling, is_bundled
 
 Grade = Literal["good", "warning", "fault"]
 
@@ -104,7 +104,7 @@ def _check_host() -> Iterator[CheckResult]:
         )
     else:
         yield CheckResult("file limit", "good", f"{soft:,} files and sockets")
-    if importlib.util.find_spec("numba") is None:
+    if importlib.util.find_spec("numba") is None and not is_bundled():
         yield CheckResult(
             "kernels", "warning", "numba is not installed: scans are slower", "pip install numba"
         )

@@ -86,7 +86,7 @@ from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials
 from crescando.types import ProcessId
 from crescando.warming import hasten, warm_kernels
-from crescando.warming.cache import FOR_LOADS
+from crescando.warming.sources import FOR_LOADS
 
 logger = get_logger(__name__)
 

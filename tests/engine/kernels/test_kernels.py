@@ -28,7 +28,7 @@ from crescando.engine.scan.match.index import IntervalIndex, PointIndex
 from tests.engine.compiled import compiled_module, using
 from tests.scale import quick_cover, scaled
 
-TYPES = [np.dtype(name) for name in compiled_module(probing).KEY_TYPES]
+TYPES = [np.dtype(name) for name in ("uint8", "uint16", "int8", "int16", "int32", "int64")]
 
 
 @pytest.fixture(params=["numpy", "numba"])
