@@ -72,6 +72,13 @@ demo-stream: $(VENV)/.demo ## Mirror a changing table with Spark across a restar
 docs: $(READY) ## Build the manual in build/docs
 	$(BIN)/sphinx-build -q -W --keep-going docs build/docs
 
+# Each interpreter has an environment of its own, so PYTHON=python3.14 adds a wheel for that one.
+WHEEL_ENV = build/$(shell $(PYTHON) -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')
+wheels: ## Build the wheels in dist, including one with compiled kernels for this platform and PYTHON
+	test -d $(WHEEL_ENV)/builder || $(PYTHON) -m venv $(WHEEL_ENV)/builder
+	$(WHEEL_ENV)/builder/bin/python -m pip install --quiet --constraint $(LOCK) -e . packaging wheel
+	$(WHEEL_ENV)/builder/bin/python -m tools.wheels dist
+
 ##@ Development
 
 test: $(READY) ## Check every layer, with a real cluster, a follower and Spark
@@ -82,12 +89,13 @@ test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
 	$(PYTEST) -p tests.branches $(BRANCH_SAMPLE)
+	CRESCANDO_TEST_PROCESSES=1 $(PYTEST) $(call SERVER_TESTS,drivers)
 	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
 	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then the next six targets
+test-full: $(DBT) ## Run both with all seeds and cases, then the next seven targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-pages test-branches test-placements test-sqlalchemy test-spark-versions
+	$(MAKE) test-thresholds test-pages test-branches test-placements test-processes test-sqlalchemy test-spark-versions
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
@@ -102,6 +110,9 @@ test-branches: kernels ## Run the tests of writes with every update prepared on 
 test-placements: kernels ## Run the tests of writes with reference tables, and partitioned outside the primary key
 	$(PYTEST) -p tests.placements --placement=reference $(PLACEMENT_TESTS)
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_TESTS)
+
+test-processes: kernels ## Run the tests of drivers and applications against a server with two processes
+	CRESCANDO_TEST_PROCESSES=1 $(PYTEST) $(call SERVER_TESTS,applications drivers duckdb_reader dump programs)
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 	$(BIN)/python -m pytest -q tests/dbapi/suite
@@ -138,6 +149,16 @@ test-wheels: $(BIN)/uv ## Test each plug-in installed from its wheel beside cres
 	mkdir build/wheels/helpers && ln -s $(abspath tests benchmarks) build/wheels/helpers
 	PYTHONPATH=$(abspath build/wheels/helpers) CRESCANDO_KERNELS=numpy \
 		build/wheels/venv/bin/pytest -q -n 2 $(addsuffix tests,$(PLUGINS))
+
+KERNEL_TESTS := tests/engine/kernels tests/engine/columns tests/engine/scan/programs tests/engine/test_platform_wheel.py
+test-platform-wheel: wheels ## Test the platform wheel of PYTHON in a new environment, without numba or a cache
+	$(PYTHON) -m venv --clear $(WHEEL_ENV)/user
+	@# The newest wheel is the one that was just built.
+	$(WHEEL_ENV)/user/bin/python -m pip install --quiet --constraint $(LOCK) \
+		"$$(ls -t dist/crescando-*linux*.whl | head -1)[demo,sql]" pytest pytest-timeout pytest-xdist hypothesis
+	@# A copy of the tests does not find the checkout's crescando.
+	rm -rf $(WHEEL_ENV)/tests && cp -r tests pyproject.toml $(WHEEL_ENV)
+	cd $(WHEEL_ENV) && XDG_CACHE_HOME=/dev/null user/bin/python $(PYTEST_ARGS) $(KERNEL_TESTS)
 
 lint: $(READY) ## Run ruff, import-linter and mypy
 	$(BIN)/ruff check .
