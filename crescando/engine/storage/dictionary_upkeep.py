@@ -76,6 +76,11 @@ class DictionaryUpkeep:
         return bool(self._growths or self._cleanups)
 
     @property
+    def has_cleanups(self) -> bool:
+        """Whether `step` has anything to do apart from growth."""
+        return bool(self._cleanups)
+
+    @property
     def n_bytes(self) -> int:
         """The memory of the cleanups. Any thread may read it."""
         return sum([cleanup.n_bytes for cleanup, _ in list(self._cleanups.values())])
@@ -116,9 +121,9 @@ class DictionaryUpkeep:
         n_added = len(table.dictionaries[column_id]) - n_searched
         return n_added > max(n_searched // 2, table.n_stored + table.n_staged)
 
-    def step(self) -> int:
+    def step(self, *, grows: bool = True) -> int:
         """Take one step and return its work. Growth goes first, since a full dictionary stalls a write."""
-        if not self._growths:
+        if not grows or not self._growths:
             return self._advance_cleanup(next(iter(self._cleanups)))
         column_id, steps = next(iter(self._growths.items()))
         with suppress(MemoryError):  # No write needs the room yet, and the next step ends the attempt.

@@ -373,18 +373,19 @@ class ScanTable(SegmentSet):
             self.upkeep.postponed.difference_update(unpinned)
             self.schedule_gc()
 
-    def advance_upkeep(self, n_unstarted: int = 0) -> bool:
+    def advance_upkeep(self, n_unstarted: int = 0, *, grows: bool = True) -> bool:
         """Take a step of the dictionaries' upkeep, or return False if there is none or it must wait.
 
-        It need not wait for `n_unstarted` branches, which hold no codes yet.
+        It need not wait for `n_unstarted` branches, which hold no codes yet. Unless it `grows` the
+        dictionaries, it only cleans them up.
         """
         if self._has_fixed_codes(n_unstarted):
             return False
         for column_id in self._due_columns(n_unstarted):
             self.upkeep.plan(column_id)
-        if not self.upkeep.has_work:
+        if not (self.upkeep.has_work if grows else self.upkeep.has_cleanups):
             return False
-        self.upkeep.step()
+        self.upkeep.step(grows=grows)
         return True
 
     def advance_compaction(self) -> bool:

@@ -50,5 +50,6 @@ def trim_strings(table: ScanTable, *, has_clients: bool) -> None:
             and IGNORED_BYTES < dictionary.string_bytes <= QUICK_BYTES
         ):
             table.upkeep.reclaim(column_id, STORED_WASTE)
-    while not has_clients and table.advance_upkeep():
+    # Growth would hash every string, which a store that adds none never needs.
+    while not has_clients and table.advance_upkeep(grows=False):
         pass
