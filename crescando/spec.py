@@ -39,15 +39,6 @@ ENGINES: dict[str, Callable[[Workers], Engine]] = {"scan": create_scan, "kv": cr
 COMPONENTS = ("transport", "consensus", "routing", "engine", "placement")
 """The settings that select a plug-in."""
 
-SCAN_THREADS_MAX = 4
-"""Upper bound of the default number of scan threads."""
-
-
-def _half_of_the_cores() -> int:
-    """Return the default number of scan threads: half the cores, but both of two, since clients wait."""
-    n_cores = usable_cores()
-    return min(max(n_cores // 2, 2), n_cores, SCAN_THREADS_MAX)
-
 
 def _checked_labels(labels: object) -> dict[str, dict[str, str]]:
     """Return a copy, so that the caller cannot change the labels of a running store."""
@@ -107,8 +98,8 @@ class ClusterSpec:
         Number of spare routers. One joins the group for each router that is removed.
     scan_threads : int
         Number of threads among which scans are divided. In an embedded cluster all storage
-        processes share these threads and run one cycle at a time. The default is half of the available
-        cores, at most four, and two if there are two or three. A CPU quota limits the available cores.
+        processes share these threads and run one cycle at a time. The default is the number of available
+        cores, which a CPU quota limits.
     engine : str or callable
         Storage engine: ``scan``, the shared-scan engine; ``kv``, a simple and slow reference engine; or a
         plug-in.
@@ -150,7 +141,7 @@ class ClusterSpec:
     supers: int = 1
     replication: int = 1
     standby_routers: int = 0
-    scan_threads: int = field(default_factory=_half_of_the_cores)
+    scan_threads: int = field(default_factory=usable_cores)
     engine: Choice = "scan"
     paxos: PaxosTiming = field(default_factory=PaxosTiming)
     router: RouterLimits = field(default_factory=RouterLimits)

@@ -25,7 +25,7 @@ def test_cpu_quotas(tmp_path, groups, files, quotas):
     assert list(cgroups.cpu_quotas(tmp_path)) == quotas
 
 
-@pytest.mark.parametrize(("quotas", "n_threads"), [([], 4), ([0.5], 1), ([8.0, 1.5], 2), ([6.0], 3)])
+@pytest.mark.parametrize(("quotas", "n_threads"), [([], 64), ([0.5], 1), ([8.0, 1.5], 2), ([6.0], 6)])
 def test_scan_threads_follow_the_quota(monkeypatch, quotas, n_threads):
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)), raising=False)
     monkeypatch.setattr(cgroups, "cpu_quotas", lambda: quotas)

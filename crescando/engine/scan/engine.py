@@ -329,7 +329,9 @@ class ScanEngine(OldEngineMethods):
         if self.branches is None:
             from crescando.engine.scan.branches.registry import ScanBranches
 
-            self.branches = ScanBranches(self._tables, self._shapes, self._evaluator, self._survey)
+            self.branches = ScanBranches(
+                self._tables, self._shapes, self._evaluator, self._survey, self._workers
+            )
             self._loads.branches = self.branches
         return self.branches
 

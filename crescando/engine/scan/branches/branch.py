@@ -15,19 +15,24 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from functools import partial
 from typing import ClassVar
 
 import numpy as np
 
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.branches.drafts import SegmentDraft
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 
 SCANNED_ROWS = 1 << 16
-"""The rows that one step tests."""
+"""The rows of a segment that one step tests."""
+
+THREADS_MAX = 4
+"""The segments of one step. Part of the work holds the interpreter lock, so more only prolong a step."""
 
 STRING_ROWS_MIN, STRING_ROWS_MAX = 16, 1 << 14
 STRING_BYTES = 1 << 20
@@ -51,6 +56,9 @@ class Branch(ABC):
 
     input_strings: ClassVar[int] = 0
     """The strings that a step of `_prepare_input` can add to a dictionary."""
+
+    _workers: Workers = SERIAL
+    """Runs `_compute_next` for several segments at once."""
 
     def __init__(self, table: ScanTable, shape: Shape, target: ScanTable, used: frozenset[int]) -> None:
         self.table, self.shape, self._target, self._used = table, shape, target, used
@@ -147,11 +155,8 @@ class Branch(ABC):
         if self._n_allowed <= 0:
             return True
         drafts = self._current_drafts()
-        # Rows that keep arriving must not keep it from the others.
-        unseen = max(drafts, key=lambda each: each.segment.n_rows - each.n_seen, default=None)
         with np.errstate(all="ignore"):
-            if unseen is not None and unseen.n_seen < unseen.segment.n_rows:
-                self._extend(unseen)
+            self._extend(drafts)
             if any(each.n_seen < each.segment.n_rows - self._slack(each) for each in drafts):
                 self._plan_growth()
                 return False
@@ -191,10 +196,21 @@ class Branch(ABC):
     def _block(self, segment: Segment, start: int, stop: int) -> Block:
         return Block(segment, start, stop, self.table.types, self.table.dictionaries)
 
-    def _extend(self, draft: SegmentDraft) -> None:
-        start = draft.n_seen
-        draft.n_seen = self._compute_next(draft, min(start + SCANNED_ROWS, draft.segment.n_rows))
-        self._n_allowed -= draft.n_seen - start
+    def _extend(self, drafts: list[SegmentDraft]) -> bool:
+        """Compute the next rows of one segment per thread, or return False if all rows have been seen."""
+        unseen = [each for each in drafts if each.n_seen < each.segment.n_rows]
+        # Rows that keep arriving in one segment must not keep it from the others.
+        unseen.sort(key=lambda each: each.n_seen - each.segment.n_rows)
+        chosen = unseen[: min(self._workers.width, THREADS_MAX)]
+        ends = self._workers.run([partial(self._next_rows, each) for each in chosen])
+        for draft, end in zip(chosen, ends, strict=True):
+            self._n_allowed -= end - draft.n_seen
+            draft.n_seen = end
+        return bool(chosen)
+
+    def _next_rows(self, draft: SegmentDraft) -> int:
+        with np.errstate(all="ignore"):  # Each thread has its own state.
+            return self._compute_next(draft, min(draft.n_seen + SCANNED_ROWS, draft.segment.n_rows))
 
     def _redo(self, draft: SegmentDraft) -> None:
         if len(rows := draft.take_stale(self._step_rows)):
@@ -229,6 +245,6 @@ class Branch(ABC):
             for draft in (drafts := self._current_drafts()):
                 while draft.stale.n_rows:
                     self._redo(draft)
-                while draft.n_seen < draft.segment.n_rows:
-                    self._extend(draft)
+            while self._extend(drafts):
+                pass
         return drafts

@@ -13,6 +13,7 @@ from crescando.engine import preparing
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.parallel import Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches.branch import Branch
@@ -51,9 +52,10 @@ class ScanBranches:
         shapes: Shapes,
         evaluator: Evaluator,
         survey: Survey,
+        workers: Workers,
     ) -> None:
         self._tables, self._shapes, self._evaluator = tables, shapes, evaluator
-        self._survey = survey
+        self._survey, self._workers = survey, workers
         self._branches: list[Branch] = []
 
     @property
@@ -118,7 +120,8 @@ class ScanBranches:
         counted = self._bound(check, Kind.READ) if check and check.shape.table == shape.table else None
         if counted is not None and not _is_count(counted):
             counted = None
-        return WriteBranch(self._tables[shape.table], bound, counted, shape, self._tables[shape.table])
+        table = self._tables[shape.table]
+        return WriteBranch(table, bound, counted, shape, table, self._workers)
 
     def _new_merge(self, shape: MergeShape, *, is_prepared: bool) -> MergeBranch:
         if not {shape.source, shape.table} <= self._tables.keys():
@@ -168,7 +171,7 @@ class ScanBranches:
         if (branch := next(prepared, None)) is None:
             table, bound = self._tables[shape.table], self._bound(Statement(shape, parameters), Kind.DELETE)
             assert bound is not None
-            branch, is_final = WriteBranch(table, bound, None, shape, table), True
+            branch, is_final = WriteBranch(table, bound, None, shape, table, self._workers), True
         rows = branch.applied_rows()
         if is_final:
             branch.close()

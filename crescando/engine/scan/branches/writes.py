@@ -7,6 +7,7 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Selection
 from crescando.engine.expressions.values import Errors
+from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.drafts import CHECK_FAILED, SegmentDraft
 from crescando.engine.scan.branches.matching import BoundStatement
@@ -29,9 +30,13 @@ class WriteBranch(Branch):
         check: BoundStatement | None,
         shape: Shape,
         target: ScanTable,
+        workers: Workers = SERIAL,
     ) -> None:
         self.write, self.check = write, check
         super().__init__(table, shape, target, write.plan.used | (check.plan.used if check else frozenset()))
+        # Only one thread at a time can add strings to a dictionary, or charge them to the memory guard.
+        if not shape.may_grow and not self._dictionaries:
+            self._workers = workers
 
     def measure_only(self) -> None:
         """See `engine.preparing.Branch.measure_only`."""
@@ -39,12 +44,12 @@ class WriteBranch(Branch):
         super().measure_only()
 
     def _compute_next(self, draft: SegmentDraft, stop: int) -> int:
-        start = draft.n_seen
+        start, n_rows_max = draft.n_seen, self._step_rows  # Another thread may change it.
         block = self._block(draft.segment, start, stop)
         rows = self.write.candidates(block)
-        if len(rows) > self._step_rows:
-            block = self._block(draft.segment, start, start + rows.item(self._step_rows))
-            rows = rows[: self._step_rows]
+        if len(rows) > n_rows_max:
+            block = self._block(draft.segment, start, start + rows.item(n_rows_max))
+            rows = rows[:n_rows_max]
         if self.check is not None:
             self._check(self.check, draft, self.check.candidates(block) + start)
         self._write(draft, rows + start)
