@@ -225,6 +225,19 @@ class PinReplicas:
         holders = tuple(sorted({*self.unconfirmed.copy(), *self.holdings.copy()}))
         return PinTicket(self.id, Position(self.position), (), holders, self.lease_s)
 
+    def encode(self) -> bytes:
+        """Serialise what another client needs to read the pin. Call it in the loop's thread."""
+        return _ENCODER.encode((self.id, self.lease_s, list(self.holdings.items())))
+
+    @staticmethod
+    def decode(data: bytes) -> PinReplicas:
+        """Reconstruct a transaction's pin from the result of `encode`."""
+        pin_id, lease_s, holdings = _decoded(_REPLICAS, data, "an exported snapshot")
+        pin = PinReplicas(pin_id, lease_s, is_transactional=True)
+        for process, holding in holdings:
+            pin.add(process, holding)
+        return pin
+
     def error(self, reason: str = "") -> SnapshotExpiredError:
         """Return the error for a read that the pin cannot serve, by default because of `reason`."""
         return SnapshotExpiredError(reason or self.reason, self.is_transactional)
@@ -420,6 +433,7 @@ def _part_counts(n_rows: Sequence[int], n_bytes: Sequence[int], n: int | None) -
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 _TICKETS = msgspec.msgpack.Decoder(PinTicket)
+_REPLICAS = msgspec.msgpack.Decoder(tuple[PinId, float, list[tuple[ProcessId, PinHolding]]])
 _PARTS = msgspec.msgpack.Decoder(PinnedPart)
 
 

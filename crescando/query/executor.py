@@ -464,7 +464,13 @@ class Executor:
     def import_snapshot(self, exported: Any) -> bool:
         """See `SqlRunner.import_snapshot`."""
         transaction = self._transaction_for("set transaction")
-        if (snapshot := exported.shared(self._home)) is not None:
+        if isinstance(exported, bytes):
+            from crescando.client.bulk.snapshot import Snapshot
+
+            snapshot = Snapshot.borrowed(self._home, exported)
+        else:
+            snapshot = exported.shared(self._home)
+        if snapshot is not None:
             transaction.adopt_snapshot(snapshot)
         return snapshot is not None
 

@@ -67,6 +67,23 @@ class Snapshot:
         other.release()
         return None
 
+    def lend(self) -> bytes | None:
+        """Return the argument of `borrowed` for another client, or None if it has been released.
+
+        The borrower may outlast this snapshot, so the pin is never released. It ends with its lease.
+        """
+        if not self._reference:
+            return None
+        self._shares.append(None)
+        return self._pin.encode()
+
+    @staticmethod
+    def borrowed(dispatcher: Dispatcher, lent: bytes) -> Snapshot:
+        """Return the state that another client has lent. Releasing it leaves the pin alone."""
+        snapshot = Snapshot(dispatcher, PinReplicas.decode(lent))
+        snapshot._shares = [None]
+        return snapshot
+
     def restrict(self, shape: bytes) -> None:
         """Declare that it will serve only the pages of one read, given its encoded shape."""
 

@@ -88,7 +88,10 @@ class SqlRunner(Protocol):
         ...
 
     def import_snapshot(self, exported: Any) -> bool:
-        """Make a new transaction read the snapshot of another session; return False if that has ended."""
+        """Make a new transaction read the snapshot of another session; return False if that has ended.
+
+        For a session of another client, pass the result of the snapshot's ``lend()``.
+        """
         ...
 
     def submit_control(self, control: Any, params: Any) -> SqlHandle:

@@ -2,53 +2,54 @@
 
 from __future__ import annotations
 
-import gc
-
 from crescando._logs import get_logger
 from crescando_postgres import hangup
 
 # isort: split
 import argparse
-import asyncio
 import logging
 import math
-import signal
 import sys
 from collections.abc import Sequence
-from concurrent.futures import Future, InvalidStateError
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import crescando
-from crescando.errors import ClosedError, CrescandoError, DiskError, SpecError
+from crescando.errors import CrescandoError, DiskError, SpecError
 from crescando.memory import host_memory
-from crescando.runtime.interpreter import share_heap
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.follow import command as follow
 from crescando_postgres.limits import MIB, Limits
 from crescando_postgres.passwords import Password
-from crescando_postgres.server import Server, connection_url, new_event_loop
+from crescando_postgres.processes.access import store_address
+from crescando_postgres.processes.supervisor import Supervisor
+from crescando_postgres.server import Server, connection_url
+from crescando_postgres.service import PROGRAM
 
-PROGRAM = "crescando-postgres"
 PASSWORD_VARIABLE = "CRESCANDO_PASSWORD"
 READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 
 _STORE_DESCRIPTORS = 128
-_SIGNALS = signal.SIGINT, signal.SIGTERM
+_PROCESSES_MAX = 256
 
 _log = get_logger("crescando_postgres")
-
-_COLLECTOR_THRESHOLDS = 10_000, 200, 50
-"""Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as
-`tune_interpreter` does, pauses a statement for about 60 ms."""
 
 
 def _count(text: str) -> int:
     if not (text.isascii() and text.isdigit() and int(text) > 0):
         raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
+    return int(text)
+
+
+def _n_processes(text: str) -> int:
+    if _count(text) > _PROCESSES_MAX:
+        raise argparse.ArgumentTypeError(f"must be at most {_PROCESSES_MAX}, not {text}")
+    if int(text) > 1 and sys.platform == "win32":
+        raise argparse.ArgumentTypeError("must be 1 on Windows")
     return int(text)
 
 
@@ -80,6 +81,12 @@ def make_parser() -> argparse.ArgumentParser:
     ):
         add(flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})")
     add("--no-reuse", action="store_true", help="without a URL: keep no partial results for later queries")
+    add(
+        "--scan-threads",
+        type=_count,
+        metavar="N",
+        help="without a URL: threads for scans and large updates (default: all usable cores)",
+    )
 
     follow.add_options(parser)
     monitoring.add_options(parser)
@@ -90,6 +97,13 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="HOST:PORT",
         default=DEFAULT_ADDRESS,
         help="port 0 selects a free port; any address but loopback requires TLS (default: %(default)s)",
+    )
+    add(
+        "--processes",
+        type=_n_processes,
+        metavar="N",
+        default=1,
+        help="serve the connections from this many processes (default: %(default)s)",
     )
     add("--ssl-cert", metavar="FILE", help="the server's certificate chain, in PEM format")
     add("--ssl-key", metavar="FILE", help="the certificate's private key, in PEM format")
@@ -162,52 +176,23 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
     if "://" in args.db:
         if args.no_reuse:
             raise SpecError("--no-reuse does not apply to a URL; set storages.reuse in the cluster file")
+        if args.scan_threads is not None:
+            raise SpecError(
+                "--scan-threads does not apply to a URL; set storages.scan_threads in the cluster file"
+            )
         store = crescando.connect(
             args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
         )
     else:
+        settings: dict[str, Any] = {} if args.scan_threads is None else {"scan_threads": args.scan_threads}
         try:
-            store = crescando.open(args.db, atomic_statements=True, reuse=not args.no_reuse)
+            store = crescando.open(args.db, atomic_statements=True, reuse=not args.no_reuse, **settings)
         except DiskError as error:
             if args.unfollow and "is in use by another store" in str(error):
                 raise SpecError(f"{args.db} is in use; stop its server before --unfollow") from None
             raise
         service.share_directory(store)
     return store
-
-
-def _serve(server: Server, announcement: str, *, is_embedded: bool) -> None:
-    stop = Future[None]()
-
-    def end() -> None:
-        with suppress(InvalidStateError):
-            stop.set_result(None)
-
-    def request_stop(*_: object) -> None:
-        for number in _SIGNALS:
-            signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
-        end()
-
-    async def serve() -> None:
-        stopped = asyncio.wrap_future(stop)
-        server.on_store_stopped = end
-        async with server:
-            crescando.tune_interpreter()
-            gc.set_threshold(*_COLLECTOR_THRESHOLDS)
-            service.announce(announcement)
-            await stopped
-
-    for number in _SIGNALS:
-        signal.signal(number, request_stop)
-    # One loop saves two changes of thread per statement. A cluster's client needs its own, to answer pings
-    # while a large statement is evaluated.
-    if is_embedded:
-        server.store.run_in_loop(serve()).result()
-    else:
-        with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(serve())
-    if reason := server.store.stop_reason:
-        raise ClosedError(reason)
 
 
 def _verify(args: argparse.Namespace, following: follow.Following) -> bool:
@@ -241,13 +226,26 @@ def _run(args: argparse.Namespace, following: follow.Following) -> None:
     )
     endpoint.bind()
     url = connection_url(endpoint, auth.USER, password if given is None else None)
-    with closing(endpoint), _open_store(args) as store:
-        server = Server(
-            store, endpoint, password=password, read_only_password=read_only_password, limits=limits
-        )
+    options: dict[str, Any] = {
+        "password": password,
+        "read_only_password": read_only_password,
+        "limits": limits,
+    }
+    with closing(endpoint), _open_store(args) as store, ExitStack() as stack:
+        server: Server | Supervisor
+        if args.processes == 1:
+            server = Server(store, endpoint, **options)
+        else:
+            address = stack.enter_context(store_address(store, args))
+            server = Supervisor(store, address, endpoint, args.processes, **options)
         monitoring.apply_options(args, server)
         with following.running(store), hangup.handled_by(lambda: service.reload(server, owner, reader)):
-            _serve(server, f"listening on {url}", is_embedded="://" not in args.db)
+            announce = partial(service.announce, f"listening on {url}")
+            if isinstance(server, Supervisor):
+                service.tune_interpreter()
+                server.run(service.Stop().requested, announce)
+            else:
+                service.serve(server, service.Stop(), announce, is_embedded="://" not in args.db)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -256,8 +254,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     if args.db is None and not args.check:
         parser.error("the following arguments are required: --db")
-    share_heap()
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    service.prepare_process()
     # The command itself reports a failed disk, without the stack of the process that noticed it.
     logging.getLogger("crescando.runtime.pump").addFilter(
         lambda x: "stopped: DiskError" not in x.getMessage()

@@ -42,10 +42,13 @@ def generate_password() -> str:
 
 
 class Logins:
-    """The verifiers of the two built-in users. They are computed once, so a login costs only a few hashes."""
+    """The verifiers of the two built-in users. They are computed once, so a login costs only a few hashes.
 
-    def __init__(self, password: str, read_only_password: str | None = None) -> None:
-        self._secret = secrets.token_bytes()
+    The processes of one server share a `secret`, so that a user's salt does not reveal whether it exists.
+    """
+
+    def __init__(self, password: str, read_only_password: str | None = None, secret: bytes = b"") -> None:
+        self._secret = secret or secrets.token_bytes()
         self.replace(password, read_only_password)
 
     def replace(self, password: str, read_only_password: str | None = None) -> None:

@@ -62,12 +62,12 @@ class Endpoint:
         is_loopback = all(ipaddress.ip_address(where[0]).is_loopback for _, where in self._addresses)
         self.requires_tls = require_tls or not is_loopback
         self.tls: TlsContext | None = None
-        self._files: tuple[Path, Path] | None = None
+        self.tls_files: tuple[Path, Path] | None = None
         self._sockets: list[socket.socket] = []
         if certificate is not None and key is not None:
             self.tls = _load_tls(Path(certificate), Path(key))
             # Links stay unresolved, since a renewal often redirects them.
-            self._files = Path(certificate).absolute(), Path(key).absolute()
+            self.tls_files = Path(certificate).absolute(), Path(key).absolute()
         elif certificate is not None or key is not None:
             raise SpecError("TLS needs both a certificate and a key (--ssl-cert and --ssl-key)")
         elif self.requires_tls:
@@ -90,7 +90,7 @@ class Endpoint:
 
     def read_tls(self) -> TlsContext | None:
         """Return a new value for ``tls`` from the files; raise `SpecError` if they are invalid."""
-        return None if self._files is None else _load_tls(*self._files)
+        return None if self.tls_files is None else _load_tls(*self.tls_files)
 
     def bind(self) -> list[socket.socket]:
         """Return the listening sockets, which the first call opens."""

@@ -81,7 +81,7 @@ class Server:
         self.limits = limits or Limits()
         self.shared = Shared(store)
         self.defaults = {"max_connections": str(self.limits.max_connections)}
-        self._monitor = Monitor(store, self.shared.backends, self.limits.max_connections)
+        self._monitor = Monitor(store, self.shared.backends.census, self.limits.max_connections)
         self._forwarder = CancelForwarder(self.shared.peers)
         self._has_logged_stop = False
         self.on_store_stopped: Callable[[], object] | None = None
@@ -111,16 +111,20 @@ class Server:
 
     async def start(self) -> None:
         """Accept connections; raise `SpecError` if the address cannot be bound."""
-        loop = asyncio.get_running_loop()
-        sockets = self.endpoint.bind()
-        self._check()
+        self.endpoint.bind()
+        self._begin()
         self._monitor.watch()
-        self.shared.peers.add(self.shared.backends)
-        SPARES.keep_for(self)
-        for each in sockets:
+        loop = asyncio.get_running_loop()
+        for each in self.endpoint.bind():
             self._listeners.append(
                 await loop.create_server(lambda: Connection(self), sock=each, backlog=BACKLOG)
             )
+
+    def _begin(self) -> None:
+        self._check()
+        self.shared.peers.add(self.shared.backends)
+        self.shared.siblings.start()
+        SPARES.keep_for(self)
 
     def log_slow_statements(self, min_duration_ms: int | None) -> None:
         """Set ``log_min_duration_statement`` for new sessions; None turns the log off."""
@@ -218,7 +222,7 @@ class Server:
 
     def admit(self, connection: Connection) -> int:
         """Count an authenticated connection against the limit, and return its process ID."""
-        if len(self._admitted) >= self.limits.max_connections:
+        if not self._claim_place():
             hint = f"The limit is {self.limits.max_connections}; the option --max-connections sets it."
             raise PgError("53300", "sorry, too many clients already", hint=hint)
         process_id = 0
@@ -227,6 +231,9 @@ class Server:
         self._pending.pop(connection, None)
         self._admitted[process_id] = connection
         return process_id
+
+    def _claim_place(self) -> bool:
+        return len(self._admitted) < self.limits.max_connections
 
     def remove(self, connection: Connection, process_id: int) -> None:
         """Forget a connection that has ended."""

@@ -1,21 +1,90 @@
-"""The command as a service: access for backups, reloading, and notifications to systemd."""
+"""The command as a service: its event loop, signals, access for backups, reloading and systemd."""
 
 from __future__ import annotations
 
+import asyncio
+import gc
 import logging
+import signal
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import crescando
 from crescando._logs import get_logger
-from crescando.errors import CrescandoError
+from crescando.errors import ClosedError, CrescandoError
 from crescando.nodes.server.systemd import notify
+from crescando.runtime.interpreter import share_heap
+from crescando_postgres.server import Server, new_event_loop
 
 if TYPE_CHECKING:
-    import crescando
     from crescando_postgres.passwords import Password
-    from crescando_postgres.server import Server
+    from crescando_postgres.processes.supervisor import Supervisor
+
+PROGRAM = "crescando-postgres"
+
+_SIGNALS = signal.SIGINT, signal.SIGTERM
+
+_COLLECTOR_THRESHOLDS = 10_000, 200, 50
+"""Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as
+`tune_interpreter` does, pauses a statement for about 60 ms."""
 
 _log = get_logger(__name__)
 _log.setLevel(logging.INFO)  # The log is the only confirmation of a reload.
+
+
+class Stop:
+    """The request to stop, which SIGINT and SIGTERM make from now on. Create it in the main thread."""
+
+    def __init__(self) -> None:
+        self.requested = Future[None]()
+        for number in _SIGNALS:
+            signal.signal(number, self._on_signal)
+
+    def request(self) -> None:
+        """Make the request, in any thread."""
+        with suppress(InvalidStateError):
+            self.requested.set_result(None)
+
+    def _on_signal(self, *_: object) -> None:
+        for number in _SIGNALS:
+            signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
+        self.request()
+
+
+def prepare_process() -> None:
+    """Configure the heap and the log, before any thread starts."""
+    share_heap()
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+
+
+def tune_interpreter() -> None:
+    """Tune the interpreter, once the store is open."""
+    crescando.tune_interpreter()
+    gc.set_threshold(*_COLLECTOR_THRESHOLDS)
+
+
+def serve(server: Server, stop: Stop, on_ready: Callable[[], object], *, is_embedded: bool) -> None:
+    """Run a server until `stop` is requested; raise `ClosedError` if its store has stopped."""
+
+    async def run() -> None:
+        stopped = asyncio.wrap_future(stop.requested)
+        server.on_store_stopped = stop.request
+        async with server:
+            tune_interpreter()
+            on_ready()
+            await stopped
+
+    # One loop saves two changes of thread per statement. A cluster's client needs its own, to answer pings
+    # while a large statement is evaluated.
+    if is_embedded:
+        server.store.run_in_loop(run()).result()
+    else:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(run())
+    if reason := server.store.stop_reason:
+        raise ClosedError(reason)
 
 
 def share_directory(store: crescando.Store[Any]) -> None:
@@ -33,7 +102,7 @@ def announce(message: str) -> None:
     notify("READY=1")
 
 
-def reload(server: Server, password: Password, read_only_password: Password) -> None:
+def reload(server: Server | Supervisor, password: Password, read_only_password: Password) -> None:
     """Read the password files and the certificate again, and log the outcome."""
     try:
         server.reload(password=password.current(), read_only_password=read_only_password.current())

@@ -35,14 +35,22 @@ def pytest_runtest_setup(item):
 
 
 def _serve():
+    if os.environ.get("CRESCANDO_TEST_PROCESSES") == "1":
+        from postgres_workers import command
+
+        with command("--db", ":memory:", CRESCANDO_READONLY_PASSWORD=READ_ONLY_PASSWORD) as running:
+            yield _with_read_only_login(running)
+        return
     with (
         crescando.open(atomic_statements=True) as store,
         ServerThread(store, read_only_password=READ_ONLY_PASSWORD) as running,
     ):
-        running.read_only_conninfo = (
-            f"{running.conninfo} user=crescando_readonly password={READ_ONLY_PASSWORD}"
-        )
-        yield running
+        yield _with_read_only_login(running)
+
+
+def _with_read_only_login(running):
+    running.read_only_conninfo = f"{running.conninfo} user=crescando_readonly password={READ_ONLY_PASSWORD}"
+    return running
 
 
 @pytest.fixture(scope="module")

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections import defaultdict
-from collections.abc import Callable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from time import time
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE_ENTRY, has_database
 from crescando.client.locks.listing import awaited_kind
@@ -34,6 +36,26 @@ STATES = ACTIVE, IDLE, IN_TRANSACTION, ABORTED = (
 SHOWN_LENGTH_MAX = 1023
 
 Totals = defaultdict[str, float]
+Counters = dict[str, int | float]
+
+
+class Census(msgspec.Struct, frozen=True):
+    """The sessions by state, the number that wait for a lock, and the counters of each database."""
+
+    states: dict[str, int] = {}
+    n_waiting: int = 0
+    totals: dict[str, Counters] = {}
+
+
+def summed(parts: Iterable[Mapping[str, Counters]]) -> dict[str, Counters]:
+    """Add the counters of several processes, by database."""
+    found: dict[str, Counters] = {}
+    for part in parts:
+        for database, counters in part.items():
+            sums = found.setdefault(database, {})
+            for name, value in counters.items():
+                sums[name] = sums.get(name, 0) + value
+    return found
 
 
 @dataclass(frozen=True, eq=False)
@@ -123,6 +145,12 @@ class Backends:
         for each in backends:
             _add(totals[each.database], each)
         return totals
+
+    def census(self) -> Census:
+        """Return the figures for monitoring."""
+        backends = self.all()
+        n_waiting = sum(each.wait_event[0] == "Lock" for each in backends)
+        return Census(dict(Counter(each.state for each in backends)), n_waiting, summed([self.totals()]))
 
     def _key(self, database: str) -> tuple[str, int]:
         """Distinguish a database from a dropped one of the same name."""

@@ -6,13 +6,13 @@ They are served without authentication, so they contain no statements and no err
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Any, get_args
 
 import crescando
 from crescando.cluster.service_monitor import Family, Figure, Service, ServiceMonitor
-from crescando_postgres.activity.backends import ACTIVE, STATES, Backends
+from crescando_postgres.activity.backends import ACTIVE, STATES, Census
 from crescando_postgres.follow.progress.freshness import all_statuses
 from crescando_postgres.follow.progress.gate import is_copying
 from crescando_postgres.follow.status import State
@@ -40,9 +40,11 @@ _PER_FOLLOWER = {
 class Monitor(ServiceMonitor):
     """Monitors one server, whose event loop keeps `heartbeat_s` current while it accepts connections."""
 
-    def __init__(self, store: crescando.Store[Any], backends: Backends, max_connections: int) -> None:
+    def __init__(
+        self, store: crescando.Store[Any], census: Callable[[], Census], max_connections: int
+    ) -> None:
         super().__init__(store, self._stall, self._readiness, lambda: list(self._families()), self._service)
-        self._backends, self._max_connections = backends, max_connections
+        self._census, self._max_connections = census, max_connections
         self.heartbeat_s = 0.0
         self._previous: tuple[float, float, float] | None = None
 
@@ -54,13 +56,9 @@ class Monitor(ServiceMonitor):
             return "the server is not accepting connections"
         return self.outage() or ("the first copy is not complete" if is_copying(self._store) else "")
 
-    def _sessions(self) -> tuple[Counter[str], int]:
-        """Count the sessions by state, and those that wait for a lock."""
-        backends = self._backends.all()
-        return Counter(x.state for x in backends), sum(x.wait_event[0] == "Lock" for x in backends)
-
     def _families(self) -> Iterator[Family]:
-        (states, n_waiting), totals = self._sessions(), self._backends.totals()
+        census = self._census()
+        states, n_waiting, totals = Counter(census.states), census.n_waiting, census.totals
         for name, description, value in (
             ("ready", "Whether /readyz succeeds.", not self._readiness()),
             ("max_connections", "Limit of the sessions.", self._max_connections),
@@ -70,7 +68,10 @@ class Monitor(ServiceMonitor):
         yield Family("postgres_connections", "Open sessions.", ("state",), {(x,): states[x] for x in STATES})
         for key, (name, description) in _PER_DATABASE.items():
             yield Family(
-                f"postgres_{name}", description, ("database",), {(x,): y[key] for x, y in totals.items()}
+                f"postgres_{name}",
+                description,
+                ("database",),
+                {(x,): y.get(key, 0) for x, y in totals.items()},
             )
         # Of two followers of one publication, the active one comes last and replaces the other.
         followers = sorted(all_statuses(self._store), key=lambda each: each.state != "standby")
@@ -95,9 +96,10 @@ class Monitor(ServiceMonitor):
             )
 
     def _service(self) -> Service:
-        (states, n_waiting), totals = self._sessions(), self._backends.totals().values()
+        census = self._census()
+        states, n_waiting, totals = Counter(census.states), census.n_waiting, census.totals.values()
         n_statements, active_s, n_errors, n_slow = (
-            sum(each[key] for each in totals) for key in ("statement", "active_s", "error", "slow")
+            sum(each.get(key, 0) for each in totals) for key in ("statement", "active_s", "error", "slow")
         )
         then, self._previous = self._previous, (monotonic(), n_statements, active_s)
         rate = mean_us = None

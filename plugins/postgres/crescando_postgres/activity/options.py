@@ -11,6 +11,7 @@ from crescando.errors import SpecError
 from crescando_postgres.endpoint import split_address
 
 if TYPE_CHECKING:
+    from crescando_postgres.processes.supervisor import Supervisor
     from crescando_postgres.server import Server
 
 _log = get_logger(__name__)
@@ -38,7 +39,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         add(flag, type=_address, metavar="HOST:PORT", help=f"serve {what}, without authentication")
 
 
-def apply_options(args: argparse.Namespace, server: Server) -> None:
+def apply_options(args: argparse.Namespace, server: Server | Supervisor) -> None:
     """Configure a server that has not started yet."""
     server.log_slow_statements(args.log_min_duration)
     for name, serve in (("metrics", server.serve_metrics), ("dashboard", server.serve_dashboard)):

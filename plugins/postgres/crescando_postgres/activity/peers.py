@@ -1,4 +1,4 @@
-"""How the servers of a store list and signal each other's sessions.
+"""How the servers of a store list and signal each other's sessions, and share their exported snapshots.
 
 They exchange questions through the lock manager. Servers that share a `Store` object are one client to it, so
 they share one `Peers` and reach each other directly.
@@ -7,10 +7,11 @@ they share one `Peers` and reach each other directly.
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -23,6 +24,7 @@ from crescando_postgres.errors import PgError
 if TYPE_CHECKING:
     import crescando
     from crescando.client.locks.listing import Description
+    from crescando.client.locks.questions import Responder
     from crescando.locking.messages import Question
     from crescando.locking.queues import Party
     from crescando.types import ProcessId
@@ -30,7 +32,12 @@ if TYPE_CHECKING:
 SIGNAL_S = 1.0
 """How long a sender waits for the servers to confirm a signal."""
 
-_TOPIC = "postgres-signals"
+_PATIENCE_S = 1.5 * SIGNAL_S
+"""A second limit, because the timer of a question stops if the store is closed."""
+
+_TOPIC, _SNAPSHOTS = "postgres-signals", "postgres-snapshots"
+
+T = TypeVar("T")
 
 
 def terminated() -> PgError:
@@ -70,6 +77,8 @@ class Peers:
     def __init__(self, table: LockTable) -> None:
         self._table = table
         self._servers: dict[Backends, None] = {}
+        self.snapshots: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        """The snapshots that the transactions of this client have exported, by their identifiers."""
 
     @staticmethod
     def of(store: crescando.Session) -> Peers:
@@ -87,7 +96,8 @@ class Peers:
         """Let all servers reach the sessions of one that starts."""
         self._servers[server] = None
         self._table.listing.describe = self._describe
-        self._table.questions.responders[_TOPIC] = self._respond
+        self.respond_to(_TOPIC, self._respond)
+        self.respond_to(_SNAPSHOTS, self._lend)
         self._table.open()
 
     def remove(self, server: Backends) -> None:
@@ -101,6 +111,12 @@ class Peers:
     def find(self, pid: int) -> Backend | None:
         """Return a session of this client."""
         return next(filter(None, (each.get(pid) for each in self._servers.copy())), None)
+
+    async def find_snapshot(self, identifier: str) -> Any:
+        """Return what `SqlRunner.import_snapshot` needs for an export of any server, or None."""
+        if (snapshot := self.snapshots.get(identifier)) is not None:
+            return snapshot
+        return next(iter(await self.ask(_SNAPSHOTS, identifier.encode(errors="replace"))), None)
 
     async def send(self, signal: Signal, client: ProcessId | None) -> bool | None:
         """Signal a session of another `client` or, with None, of this one.
@@ -116,23 +132,38 @@ class Peers:
         return sum(here) + sum(elsewhere)
 
     async def _send_here(self, signals: Sequence[Signal]) -> list[int]:
-        count = _uncancellable()
+        count: Future[list[int]] = _uncancellable()
         self._deliver(signals, lambda n_reached: count.set_result([n_reached]))
         return await _within(SIGNAL_S, count)
 
     async def _ask(self, signals: Sequence[Signal], clients: Collection[ProcessId]) -> list[int]:
         """Return the number of sessions that each responding client has reached."""
-        if not self._table.backend.reaches_leader:
-            return []
+        return list(map(int.from_bytes, await self.ask(_TOPIC, msgspec.msgpack.encode(signals), clients)))
+
+    def respond_to(self, topic: str, responder: Responder) -> None:
+        """Answer the questions of other clients on a topic."""
+        self._table.questions.responders[topic] = responder
+
+    async def ask(self, topic: str, body: bytes, clients: Collection[ProcessId] = ()) -> list[bytes]:
+        """Ask some other clients, or all, and return the answers that arrive in time."""
+        return await _within(_PATIENCE_S, self._answers(topic, body, clients))
+
+    def ask_blocking(self, topic: str, body: bytes) -> list[bytes]:
+        """Like `ask`, outside the event loop."""
         try:
-            asked = self._table.questions.ask(_TOPIC, msgspec.msgpack.encode(signals), clients, SIGNAL_S)
-        except ClosedError:
+            return self._answers(topic, body, ()).result(_PATIENCE_S)
+        except TimeoutError:
             return []
-        counts = _uncancellable()
-        asked.add_done_callback(
-            lambda _: counts.set_result(list(map(int.from_bytes, asked.result().values())))
-        )
-        return await _within(1.5 * SIGNAL_S, counts)  # The question's timer stops if the store is closed.
+
+    def _answers(self, topic: str, body: bytes, clients: Collection[ProcessId]) -> Future[list[bytes]]:
+        answers: Future[list[bytes]] = _uncancellable()
+        with suppress(ClosedError):
+            if self._table.backend.reaches_leader:
+                asked = self._table.questions.ask(topic, body, clients, SIGNAL_S)
+                asked.add_done_callback(lambda _: answers.set_result(list(asked.result().values())))
+                return answers
+        answers.set_result([])
+        return answers
 
     # In the store's thread, and in any other.
 
@@ -149,6 +180,10 @@ class Peers:
             answer(None)
         else:
             self._deliver(signals, lambda n_reached: answer(n_reached.to_bytes(4)))
+
+    def _lend(self, question: Question, answer: Callable[[bytes | None], None]) -> None:
+        snapshot = self.snapshots.get(question.body.decode(errors="replace"))
+        answer(None if snapshot is None else snapshot.lend())
 
     def _deliver(self, signals: Sequence[Signal], on_done: Callable[[int], None]) -> None:
         """Apply signals one after another, each in the loop of its session, and then report their number."""
@@ -175,15 +210,15 @@ class Peers:
         return [found] if (found := self.find(signal.pid)) else []
 
 
-def _uncancellable() -> concurrent.futures.Future[list[int]]:
+def _uncancellable() -> Future[list[T]]:
     """Return a future that another thread can complete even after its waiter has left."""
-    future: concurrent.futures.Future[list[int]] = concurrent.futures.Future()
+    future: Future[list[T]] = Future()
     future.set_running_or_notify_cancel()
     return future
 
 
-async def _within(timeout_s: float, counts: concurrent.futures.Future[list[int]]) -> list[int]:
+async def _within(timeout_s: float, answers: Future[list[T]]) -> list[T]:
     try:
-        return await asyncio.wait_for(asyncio.wrap_future(counts), timeout_s)
+        return await asyncio.wait_for(asyncio.wrap_future(answers), timeout_s)
     except TimeoutError:
         return []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -9,6 +10,7 @@ from functools import partial
 
 from crescando.sql.search_path import SearchPath
 from crescando_postgres.access.roles import MAIN, roles_of
+from crescando_postgres.activity.backends import summed
 from crescando_postgres.activity.records import ListedSession, SessionRecord
 from crescando_postgres.activity.statements import Entry
 from crescando_postgres.catalog.overloads import FUNCTIONS
@@ -74,7 +76,7 @@ def _details(listed: ListedSession) -> Row:
 def _statement_entries(session: SessionState) -> Iterator[tuple[int, int, Entry]]:
     """Yield each entry after the OIDs of its role and its database, which is 0 once that is dropped."""
     snapshot = session.snapshot
-    for each in session.backends.statements.entries():
+    for each in session.siblings.entries():
         role, database, database_id = each.login
         exists = SearchPath(database).with_database_id(snapshot.schemas).database_id == database_id
         yield role, snapshot.databases.get(database, 0) if exists else 0, each
@@ -113,11 +115,7 @@ def _reset_statements(session: SessionState, userid: int = 0, dbid: int = 0, que
         for role, database, each in _statement_entries(session)
         if userid in (0, role) and dbid in (0, database) and queryid in (0, each.query_id)
     ]
-
-    async def discard() -> None:
-        session.backends.statements.discard(selected)
-
-    session.waits.append(discard)  # Only the loop may change the entries.
+    session.waits.append(partial(session.siblings.discard, selected))  # Only the loop may change the entries.
     return ""
 
 
@@ -174,15 +172,16 @@ def _advisory_locks(record: SessionRecord) -> Iterator[Row]:
 @rows_of("pg_stat_database", "session")
 def _databases(session: SessionState) -> Iterator[Row]:
     backends = session.backends
-    totals = backends.totals()
+    totals = summed([backends.totals(), session.siblings.totals])
     for name, oid in session.snapshot.databases.items():
+        counters = defaultdict(int, totals.get(name, {}))
         yield {
             "datid": oid,
             "datname": name,
             "numbackends": partial(_count_sessions, name),  # Other servers are asked only for this column.
-            **{column: totals[name][counter] for column, counter in _COUNTERS.items()},
-            "session_time": 1e3 * totals[name]["session_s"],
-            "active_time": 1e3 * totals[name]["active_s"],
+            **{column: counters[counter] for column, counter in _COUNTERS.items()},
+            "session_time": 1e3 * counters["session_s"],
+            "active_time": 1e3 * counters["active_s"],
             "stats_reset": _timestamp(backends.started_s),
         }
 

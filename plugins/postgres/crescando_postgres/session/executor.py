@@ -94,7 +94,7 @@ class Executor:
         self.transaction = Transaction(
             store, self.settings, is_read_only, self._warn, self.interrupts, self.locks
         )
-        self._exports = Exports(self._runner, self.transaction, shared.exports)
+        self._exports = Exports(self._runner, self.transaction, shared.peers)
         self._runner.current_values.is_read_only = lambda: self.transaction.is_read_only
         self.activity, self.backends = self.transaction.activity, shared.backends
         self.is_in_script = False
@@ -123,6 +123,7 @@ class Executor:
             self._exports.export,
             backends=self.backends,
             peers=self._shared.peers,
+            siblings=self._shared.siblings,
             interrupts=self.interrupts,
             statements=self.statements,
             portals=self.portals,
@@ -516,7 +517,7 @@ class Executor:
                 transaction.set_modes(command.modes)
                 return Result("SET")
             case commands.SetSnapshot(identifier):
-                self._exports.adopt(identifier)
+                await self._exports.adopt(identifier)
                 return Result("SET")
             case Control("set constraints"):
                 if not is_in_block:

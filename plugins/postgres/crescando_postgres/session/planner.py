@@ -6,8 +6,6 @@ import asyncio
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import zip_longest
-from typing import Any
-from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -24,6 +22,7 @@ from crescando.sql.scripts import ScriptStatement
 from crescando_postgres.access.lease import Lease
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.activity.peers import Peers
+from crescando_postgres.activity.siblings import Siblings
 from crescando_postgres.catalog import CATALOG, Snapshots
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.follow.progress.freshness import Freshness
@@ -65,8 +64,7 @@ class Shared:
         self.lease, self.turns, self.freshness = Lease(store), Turns(), Freshness(store)
         self.translator, self.snapshots = PostgresTranslator(CATALOG), Snapshots()
         self.prepared = RecentCache[Plan](CACHED_PLANS)
-        self.exports: WeakValueDictionary[str, Any] = WeakValueDictionary()
-        """The snapshots that transactions have exported, by their identifiers."""
+        self.siblings = Siblings(self.peers, self.backends)
 
 
 class Planner:

@@ -9,6 +9,7 @@ from crescando_postgres import catalog
 from crescando_postgres.activity.backends import Backends
 from crescando_postgres.activity.peers import Peers
 from crescando_postgres.activity.records import ListedSession
+from crescando_postgres.activity.siblings import Siblings
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.statements import Plan, Portal, Registry
 
@@ -19,6 +20,7 @@ class SessionState(catalog.Session):
 
     backends: Backends
     peers: Peers
+    siblings: Siblings
     interrupts: Interrupts
     statements: Registry[Plan]
     portals: Registry[Portal]

@@ -12,6 +12,7 @@ import crescando
 from crescando.errors import CrescandoError
 from crescando.mirror import mirror_times
 from crescando_postgres.errors import PgError
+from crescando_postgres.follow.progress.relay import received
 from crescando_postgres.follow.progress.tracker import active
 from crescando_postgres.follow.status import Status, statuses
 
@@ -30,7 +31,7 @@ _POLL_S = 0.1
 
 
 class Freshness:
-    """Asks the follower if it runs in this process, and otherwise reads the time that it stores."""
+    """Asks the follower if it belongs to this server, and otherwise reads the time that it stores."""
 
     def __init__(self, store: crescando.Session) -> None:
         self._store = store
@@ -41,6 +42,8 @@ class Freshness:
         """Return the lag, and whether the follower has a problem."""
         if (tracker := active.get((id(self._store), publication))) is not None:
             return tracker.lag_s(), tracker.has_problem
+        if (report := received.get((id(self._store), publication))) is not None and report.lag_s is not None:
+            return report.lag_s + monotonic() - report.taken_s, report.has_problem
         return time() - self._times.get(publication, -inf), False
 
     def are_followed_here(self, mirrors: Iterable[crescando.TableSchema]) -> bool:

@@ -23,7 +23,7 @@ from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.schema import sources_of
 from crescando.sql.postgres.source_settings import ASSUMED, LOCALES
 from crescando_postgres.errors import PgError
-from crescando_postgres.follow.progress import tracker
+from crescando_postgres.follow.progress import relay, tracker
 from crescando_postgres.follow.progress.freshness import HINT, MAX_LAG
 from crescando_postgres.follow.status import statuses
 
@@ -139,7 +139,8 @@ def naming_omissions(store: crescando.Session, *, shows_reason: bool = False) ->
 def _omission_hint(store: crescando.Session, name: str, *, shows_reason: bool) -> str:
     active = [each for each in statuses(store) if each.state != "standby"]
     for status in active:
-        progress = tracker.active.get((id(store), status.publication))
+        key = id(store), status.publication
+        progress = tracker.active.get(key) or relay.received.get(key)
         for qualified, table in progress.pending.items() if progress else ():
             if name in (qualified, qualified.partition(".")[2]):
                 hint = f"The source's table {qualified} is published, and its copy is pending."

@@ -1,0 +1,159 @@
+"""``crescando-postgres --processes``: several processes behave like one server."""
+
+import contextlib
+import os
+import re
+import signal
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from cryptography.hazmat.primitives import hashes
+from postgres_socket import TIMEOUT_S, write_certificate
+from postgres_workers import command, has_ended, until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with command("--db", tmp_path_factory.mktemp("data"), "--metrics", "127.0.0.1:0") as running:
+        running.metrics = re.search(r"http://\S+", running.process.stderr.readline())[0]
+        yield running
+
+
+def test_connections_are_spread_evenly(server):
+    with contextlib.ExitStack() as stack:
+        workers = [server.worker_of(stack.enter_context(server.connect())) for _ in range(10)]
+    assert sorted(map(workers.count, server.workers())) == [5, 5]
+
+
+def test_a_writer_waits_for_a_row_lock_in_another_process_and_can_be_cancelled(server):
+    with server.pair() as (first, second), ThreadPoolExecutor(1) as thread:
+        first.execute("CREATE TABLE locked (id int PRIMARY KEY, v int); INSERT INTO locked VALUES (1, 0)")
+        first.execute("BEGIN; UPDATE locked SET v = v + 1")
+
+        def waiting_update():
+            running, query = thread.submit(second.execute, "UPDATE locked SET v = v + 10"), "pg_blocking_pids"
+            until(lambda: first.execute(f"SELECT {query}({second_pid})").fetchone()[0])
+            return running
+
+        second_pid = second.info.backend_pid
+        for _ in range(2):
+            running = waiting_update()
+            second.cancel_safe()
+            assert isinstance(running.exception(TIMEOUT_S), psycopg.errors.QueryCanceled)
+        running = waiting_update()
+        first.execute("COMMIT")
+        running.result(TIMEOUT_S)
+        assert first.execute("SELECT v FROM locked").fetchall() == [(11,)]
+
+
+def test_another_process_imports_a_snapshot_and_keeps_it(server):
+    begin = "BEGIN ISOLATION LEVEL REPEATABLE READ"
+    with server.pair() as (first, second):
+        first.execute("CREATE TABLE dumped (id int PRIMARY KEY, v int)")
+        first.execute("INSERT INTO dumped VALUES (1, 0), (2, 0)")
+        first.execute(begin)
+        (identifier,) = first.execute("SELECT pg_export_snapshot()").fetchone()
+        second.execute("UPDATE dumped SET v = 5 WHERE id = 1")
+        for _ in range(2):  # The end of one import leaves the snapshot to the next.
+            second.execute(f"ROLLBACK; {begin}; SET TRANSACTION SNAPSHOT '{identifier}'")
+            assert second.execute("SELECT sum(v) FROM dumped").fetchone() == (0,)
+        first.execute("COMMIT")
+        assert second.execute("SELECT v FROM dumped WHERE id = 1").fetchone() == (0,)
+        with pytest.raises(psycopg.errors.SerializationFailure):
+            second.execute("UPDATE dumped SET v = 7 WHERE id = 1; COMMIT")
+        with pytest.raises(psycopg.errors.InvalidParameterValue):
+            second.execute(f"ROLLBACK; {begin}; SET TRANSACTION SNAPSHOT '{identifier}'")
+        second.execute("ROLLBACK")
+
+
+def test_statistics_and_metrics_cover_all_processes(server):
+    calls = "SELECT sum(calls) FROM pg_stat_statements WHERE query LIKE 'INSERT INTO counted%'"
+    inserted = "SELECT sum(tup_inserted) FROM pg_stat_database"
+    with server.pair() as pair:
+        pair[0].execute("CREATE TABLE counted (v int)")
+        until(lambda: len({each.execute(inserted).fetchone() for each in pair}) == 1)
+        (n_before,) = pair[0].execute(inserted).fetchone()
+        for each in pair:
+            each.execute("INSERT INTO counted VALUES (1)")
+
+        assert [each.execute(calls).fetchone() for each in pair] == [(2,), (2,)]
+        until(lambda: all(each.execute(inserted).fetchone() == (n_before + 2,) for each in pair))
+        assert len({each.execute("SELECT pg_postmaster_start_time()").fetchone() for each in pair}) == 1
+        pair[0].execute("SELECT pg_stat_statements_reset()")
+        assert [each.execute(calls).fetchone() for each in pair] == [(None,), (None,)]
+
+        (n_sessions,) = pair[0].execute("SELECT count(*) FROM pg_stat_activity").fetchone()
+        line = f'postgres_connections{{state="idle"}} {n_sessions}.0'.encode()
+        until(lambda: line in urllib.request.urlopen(f"{server.metrics}/metrics").read())
+        assert urllib.request.urlopen(f"{server.metrics}/readyz").status == 200
+
+
+def test_a_process_that_dies_takes_only_its_connections_and_is_replaced(server):
+    with server.pair() as (doomed, spared):
+        doomed.execute(
+            "CREATE TABLE kept (id int PRIMARY KEY, v int); INSERT INTO kept VALUES (1, 0), (2, 0)"
+        )
+        victim = server.worker_of(doomed)
+        doomed.execute("BEGIN; UPDATE kept SET v = 1 WHERE id = 1")
+        spared.execute("BEGIN; UPDATE kept SET v = 2 WHERE id = 2")
+
+        os.kill(victim, signal.SIGKILL)
+
+        with pytest.raises(psycopg.OperationalError):
+            doomed.execute("COMMIT")
+        spared.execute("UPDATE kept SET v = v + 10 WHERE id = 1; COMMIT")
+        assert f"process {victim} was ended by 'Killed'" in server.process.stderr.readline()
+    with server.pair() as pair:
+        for each in pair:
+            assert each.execute("SELECT v FROM kept ORDER BY id").fetchall() == [(10,), (2,)]
+
+
+def test_the_limit_tls_a_reload_and_the_end_apply_to_all_processes(tmp_path):
+    (password := tmp_path / "password").write_text("first")
+    certificate, key = write_certificate(tmp_path, hashes.SHA256()).values()
+    options = "--ssl-cert", certificate, "--ssl-key", key, "--require-ssl", "--password-file", password
+    with command("--db", ":memory:", "--max-connections", 3, *options) as server:
+        password.write_text("second")
+        server.process.send_signal(signal.SIGHUP)
+        assert "reloaded the passwords and the certificate" in server.process.stderr.readline()
+        connections = [server.connect(password="second") for _ in range(3)]
+        assert len({server.worker_of(each) for each in connections}) == 2
+        with pytest.raises(psycopg.OperationalError, match="too many clients"):
+            server.connect(password="second")
+        workers = server.workers()
+
+        server.process.terminate()
+
+        assert (server.process.wait(60), server.process.stderr.read()) == (0, "")
+        assert all(map(has_ended, workers))
+        for each in connections:
+            with pytest.raises(psycopg.errors.AdminShutdown), each:
+                each.execute("SELECT 1")
+
+
+def test_the_workers_end_with_the_main_process(tmp_path):
+    with command("--db", tmp_path) as server, server.connect() as connection:
+        connection.execute("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+        workers = server.workers()
+        server.process.kill()
+        until(lambda: all(map(has_ended, workers)))
+
+
+def test_every_process_reports_the_follower(source, tmp_path):
+    source.execute(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE PUBLICATION p FOR TABLE t"
+    )
+    with (
+        command("--db", ":memory:", "--follow", source.url, "--publication", "p") as server,
+        server.pair() as pair,
+    ):
+        state = "SELECT publication, state FROM crescando_followers"
+        until(lambda: all(each.execute(state).fetchall() == [("p", "following")] for each in pair))
+        source.execute("INSERT INTO t VALUES (2)")
+        for each in pair:
+            each.execute("SET crescando.max_lag = '1s'")
+        until(lambda: all(each.execute("SELECT count(*) FROM t").fetchone() == (2,) for each in pair))
