@@ -12,12 +12,12 @@ from pathlib import Path
 
 def c_compiler() -> list[str]:
     """Return the command of the C compiler, which also runs the linker."""
-    return shlex.split(os.environ.get("CC") or "cc")
+    return shlex.split(os.environ.get("CC", "")) or ["cc"]
 
 
 def cpp_compiler() -> list[str]:
     """Return the command of the C++ compiler."""
-    return shlex.split(os.environ.get("CXX") or "c++")
+    return shlex.split(os.environ.get("CXX", "")) or ["c++"]
 
 
 def missing() -> str | None:

@@ -18,6 +18,9 @@ from types import CodeType, FunctionType, ModuleType
 
 from numba.core.dispatcher import Dispatcher
 
+_COMPARED = {"program_columns": ("load",)}
+"""Kernels that only other kernels call, but that tests compare with NumPy code of another signature."""
+
 
 @dataclass(frozen=True)
 class Exports:
@@ -64,7 +67,8 @@ def _entry_points(module: ModuleType) -> list[str]:
     ]
     plain_name = module.__name__.removesuffix("_compiled")
     plain = vars(importlib.import_module(plain_name)) if importlib.util.find_spec(plain_name) else {}
-    return [name for name in public if name in plain] or public
+    compared = _COMPARED.get(plain_name.rpartition(".")[2], ())
+    return [name for name in public if name in plain or name in compared] or public
 
 
 def _defining_statements(module: ModuleType) -> dict[str, ast.stmt]:
