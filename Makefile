@@ -155,7 +155,8 @@ test-platform-wheel: wheels ## Test the platform wheel of PYTHON in a new enviro
 	$(PYTHON) -m venv --clear $(WHEEL_ENV)/user
 	@# The newest wheel is the one that was just built.
 	$(WHEEL_ENV)/user/bin/python -m pip install --quiet --constraint $(LOCK) \
-		"$$(ls -t dist/crescando-*linux*.whl | head -1)[demo,sql]" pytest pytest-timeout pytest-xdist hypothesis 'psycopg[binary]'
+		"$$(ls -t dist/crescando-*linux*.whl | head -1)[demo,sql]" "$$(ls -t dist/crescando_postgres-*.whl | head -1)" \
+		pytest pytest-timeout pytest-xdist hypothesis 'psycopg[binary]'
 	@# A copy of the tests does not find the checkout's crescando.
 	rm -rf $(WHEEL_ENV)/tests && cp -r tests pyproject.toml $(WHEEL_ENV)
 	cd $(WHEEL_ENV) && XDG_CACHE_HOME=/dev/null user/bin/python $(PYTEST_ARGS) $(KERNEL_TESTS)

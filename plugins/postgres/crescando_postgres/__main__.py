@@ -19,6 +19,7 @@ from typing import Any
 import crescando
 from crescando.errors import CrescandoError, DiskError, SpecError
 from crescando.memory import host_memory
+from crescando.spec import ClusterSpec
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
@@ -35,6 +36,7 @@ READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
 
 _STORE_DESCRIPTORS = 128
 _PROCESSES_MAX = 256
+_SCAN_THREADS_MAX = 1024
 
 _log = get_logger("crescando_postgres")
 
@@ -45,10 +47,14 @@ def _count(text: str) -> int:
     return int(text)
 
 
+def _count_up_to(limit: int, text: str) -> int:
+    if _count(text) > limit:
+        raise argparse.ArgumentTypeError(f"must be at most {limit}, not {text}")
+    return int(text)
+
+
 def _n_processes(text: str) -> int:
-    if _count(text) > _PROCESSES_MAX:
-        raise argparse.ArgumentTypeError(f"must be at most {_PROCESSES_MAX}, not {text}")
-    if int(text) > 1 and sys.platform == "win32":
+    if _count_up_to(_PROCESSES_MAX, text) > 1 and sys.platform == "win32":
         raise argparse.ArgumentTypeError("must be 1 on Windows")
     return int(text)
 
@@ -83,7 +89,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--no-reuse", action="store_true", help="without a URL: keep no partial results for later queries")
     add(
         "--scan-threads",
-        type=_count,
+        type=partial(_count_up_to, _SCAN_THREADS_MAX),
         metavar="N",
         help="without a URL: threads for scans and large updates (default: all usable cores)",
     )
@@ -184,9 +190,9 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
             args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
         )
     else:
-        settings: dict[str, Any] = {} if args.scan_threads is None else {"scan_threads": args.scan_threads}
+        spec = None if args.scan_threads is None else ClusterSpec(scan_threads=args.scan_threads)
         try:
-            store = crescando.open(args.db, atomic_statements=True, reuse=not args.no_reuse, **settings)
+            store = crescando.open(args.db, spec=spec, atomic_statements=True, reuse=not args.no_reuse)
         except DiskError as error:
             if args.unfollow and "is in use by another store" in str(error):
                 raise SpecError(f"{args.db} is in use; stop its server before --unfollow") from None

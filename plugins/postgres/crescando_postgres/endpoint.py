@@ -24,6 +24,8 @@ class TlsContext(ssl.SSLContext):
     """A context with the hash of its certificate, so that a reload replaces both at once."""
 
     channel_binding: bytes | None = None
+    pem: bytes = b""
+    """The certificate chain and the key, for the other processes of the server."""
 
 
 class Endpoint:
@@ -144,14 +146,15 @@ def _load_tls(certificate: Path, key: Path) -> TlsContext:
     context.num_tickets = 0  # PostgreSQL clients do not resume sessions.
     context.set_alpn_protocols(["postgresql"])
     try:
-        key.open("rb").close()  # The error of load_cert_chain does not name the file.
-        leaf = x509.load_pem_x509_certificate(certificate.read_bytes())
+        key_pem, chain_pem = key.read_bytes(), certificate.read_bytes()
+        leaf = x509.load_pem_x509_certificate(chain_pem)
         context.load_cert_chain(certificate, key, refuse_passphrase)
     except (ssl.SSLError, ValueError):
         raise SpecError(f"{certificate} and {key} must be a PEM certificate and its private key") from None
     except OSError as error:
         raise SpecError(f"cannot read {error.filename}: {error.strerror}") from None
     context.channel_binding = _end_point_hash(leaf)
+    context.pem = chain_pem if key_pem == chain_pem else chain_pem + b"\n" + key_pem
     return context
 
 

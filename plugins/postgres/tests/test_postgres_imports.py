@@ -12,7 +12,7 @@ CATALOG = (
     "access constraints names namespaces originals sequences source_functions source_objects sources "
     "user_types"
 )
-DEFINITIONS = "errors schema"
+DEFINITIONS = "errors schema spec"
 SERVICES = (
     "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
     "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "

@@ -3,12 +3,16 @@
 import contextlib
 import os
 import re
+import shutil
 import signal
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from crescando_postgres.__main__ import _open_store, make_parser
+from crescando_postgres.processes.child import SILENCE_S
 from cryptography.hazmat.primitives import hashes
 from postgres_socket import TIMEOUT_S, write_certificate
 from postgres_workers import command, has_ended, until
@@ -133,6 +137,49 @@ def test_the_limit_tls_a_reload_and_the_end_apply_to_all_processes(tmp_path):
         for each in connections:
             with pytest.raises(psycopg.errors.AdminShutdown), each:
                 each.execute("SELECT 1")
+
+
+def test_a_replacement_uses_the_certificate_in_force_although_its_files_have_changed(tmp_path):
+    certificate, key = write_certificate(tmp_path, hashes.SHA256()).values()
+    with command("--db", ":memory:", "--ssl-cert", certificate, "--ssl-key", key) as server:
+        write_certificate(tmp_path, hashes.SHA256())
+        trusted = shutil.copy(certificate, tmp_path / "trusted.crt")
+        server.process.send_signal(signal.SIGHUP)
+        assert "reloaded" in server.process.stderr.readline()
+        server.connect(sslmode="verify-ca", sslrootcert=trusted).close()
+        certificate.write_text("damaged")
+
+        for each in server.workers():
+            os.kill(each, signal.SIGKILL)
+            assert "starting another" in server.process.stderr.readline()
+
+        server.connect(sslmode="verify-ca", sslrootcert=trusted).close()
+
+
+def test_a_suspended_process_receives_no_connections():
+    with command("--db", ":memory:") as server, contextlib.ExitStack() as stack:
+        suspended, running = server.workers()
+        os.kill(suspended, signal.SIGSTOP)
+        stack.callback(os.kill, suspended, signal.SIGCONT)
+        time.sleep(2 * SILENCE_S)
+
+        connections = [stack.enter_context(server.connect()) for _ in range(3)]
+
+        assert {server.worker_of(each) for each in connections} == {running}
+
+
+@pytest.mark.parametrize("n_threads", [1, 3])
+def test_the_store_has_the_given_number_of_scan_threads(n_threads):
+    arguments = make_parser().parse_args(["--db", ":memory:", "--scan-threads", str(n_threads)])
+    with _open_store(arguments) as store:
+        assert store.cluster.spec.scan_threads == n_threads
+
+
+@pytest.mark.parametrize("option", ["--scan-threads", "--processes"])
+def test_an_absurd_number_of_threads_or_processes_is_refused(option, capsys):
+    with pytest.raises(SystemExit):
+        make_parser().parse_args([option, "100000"])
+    assert "must be at most" in capsys.readouterr().err
 
 
 def test_the_workers_end_with_the_main_process(tmp_path):

@@ -19,6 +19,19 @@ if TYPE_CHECKING:
 
 
 @contextmanager
+def _protected(folder: str) -> Iterator[None]:
+    """Hold the lock on a folder that exempts it from the periodic cleaning of systemd-tmpfiles."""
+    import fcntl
+
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
 def store_address(store: crescando.Store[Any], args: argparse.Namespace) -> Iterator[StoreAddress]:
     """Yield the address of a cluster or a served directory. A store in memory is served meanwhile."""
     if "://" in args.db:
@@ -28,7 +41,8 @@ def store_address(store: crescando.Store[Any], args: argparse.Namespace) -> Iter
             raise SpecError(f"other processes cannot reach {directory}, as logged above; omit --processes")
         yield StoreAddress(os.fsencode(directory), b"")
     else:
-        with tempfile.TemporaryDirectory(prefix="crescando-postgres-") as folder:
+        with tempfile.TemporaryDirectory(prefix="crescando-postgres-") as parent, _protected(parent):
+            folder = os.path.join(parent, "certs")  # The authority takes its own lock on this one.
             authority = Authority.create(folder, lifetime=LIFETIME)
             certificate = authority.issue("client/local", "admin/local", lifetime=LIFETIME)
             url = store.cluster.serve("127.0.0.1:0", folder, LIFETIME)

@@ -16,9 +16,13 @@ import msgspec
 
 from crescando._logs import get_logger
 from crescando_postgres.activity.backends import Census, Counters, summed
+from crescando_postgres.activity.monitor import STALL_S
 from crescando_postgres.processes.messages import Counts, Report, Start, Update
 
 UPDATE_S = 0.25
+
+SILENCE_S = 4 * UPDATE_S
+"""A worker that sends no report for this long receives connections only if no other can."""
 
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 5.0
 """The pause before a replacement. It doubles while workers fail to start."""
@@ -28,6 +32,13 @@ STOP_S = 20.0
 
 _log = get_logger(__name__)
 _decode_report = msgspec.msgpack.Decoder(Report).decode
+
+
+def _kill(process: subprocess.Popen[bytes]) -> int:
+    if process.poll() is None:
+        _log.warning("killing the server process %d, which has not stopped within %g s", process.pid, STOP_S)
+        process.kill()
+    return process.wait()
 
 
 class Child:
@@ -56,6 +67,7 @@ class Child:
         self.failure = ""
         self.former_totals: dict[str, Counters] = {}
         self._n_handed = 0
+        self._reported_s = 0.0
         self._process: subprocess.Popen[bytes] | None = None
         self._clients: socket.socket | None = None
         self._lock = threading.Lock()
@@ -70,6 +82,14 @@ class Child:
     def n_open(self) -> int:
         """The connections that the worker has, including those that it has not read yet."""
         return self._n_handed - self._counts.ended[self._number]
+
+    @property
+    def is_responding(self) -> bool:
+        """Whether the worker sends reports, and its event loop runs."""
+        report, now_s = self.report, monotonic()
+        if report is None or self._reported_s < now_s - SILENCE_S:
+            return False
+        return report.heartbeat_s >= now_s - STALL_S
 
     def census(self) -> Census:
         """Return the worker's latest figures, with the counters of its predecessors."""
@@ -97,7 +117,7 @@ class Child:
         """Wait for the worker's exit after `request_stop`, and kill it at the time `end_s`."""
         while self._thread.is_alive():
             if monotonic() > end_s and self._process is not None:
-                self._process.kill()
+                _kill(self._process)
             self._thread.join(UPDATE_S)
 
     def _run(self) -> None:
@@ -138,8 +158,7 @@ class Child:
         try:
             status = process.wait(STOP_S)
         except subprocess.TimeoutExpired:
-            process.kill()
-            status = process.wait()
+            status = _kill(process)
         self._counts.admitted[self._number] = self._counts.ended[self._number] = self._n_handed = 0
         how = f"was ended by {signal.strsignal(-status)!r}" if status < 0 else f"exited with status {status}"
         return was_ready, f"the server process {process.pid} {how}"
@@ -151,6 +170,7 @@ class Child:
             while not channel.poll(UPDATE_S):
                 if self._stopping.is_set():
                     return
+            self._reported_s = monotonic()
             self.report = _decode_report(channel.recv_bytes())
             if channel.poll(UPDATE_S):  # A worker sends nothing unasked, so it has closed the channel.
                 return

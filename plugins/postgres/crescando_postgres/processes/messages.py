@@ -11,6 +11,7 @@ import mmap
 import msgspec
 
 from crescando_postgres.activity.backends import Census, Counters
+from crescando_postgres.endpoint import TlsContext
 from crescando_postgres.follow.progress.relay import FollowerReport
 from crescando_postgres.limits import Limits
 
@@ -26,20 +27,22 @@ class StoreAddress(msgspec.Struct, frozen=True):
     transport: str = "tls"
 
 
-class Passwords(msgspec.Struct, frozen=True):
-    """Both passwords, which need not be UTF-8. Each reload raises `generation`."""
+class Credentials(msgspec.Struct, frozen=True):
+    """Both passwords, which need not be UTF-8, and the TLS files in force. A reload raises `generation`."""
 
     owner: bytes
     reader: bytes | None
+    pem: bytes | None
     generation: int
 
     @staticmethod
-    def of(owner: str, reader: str | None, generation: int) -> Passwords:
+    def of(owner: str, reader: str | None, tls: TlsContext | None, generation: int) -> Credentials:
         """Encode the passwords."""
         encoded = None if reader is None else reader.encode(errors=_ANY_BYTES)
-        return Passwords(owner.encode(errors=_ANY_BYTES), encoded, generation)
+        pem = None if tls is None else tls.pem
+        return Credentials(owner.encode(errors=_ANY_BYTES), encoded, pem, generation)
 
-    def decoded(self) -> tuple[str, str | None]:
+    def passwords(self) -> tuple[str, str | None]:
         """Return the passwords of the owner and of the read-only user."""
         reader = None if self.reader is None else self.reader.decode(errors=_ANY_BYTES)
         return self.owner.decode(errors=_ANY_BYTES), reader
@@ -50,11 +53,10 @@ class Start(msgspec.Struct, frozen=True):
 
     store: StoreAddress
     address: str
-    tls_files: tuple[bytes, bytes] | None
     requires_tls: bool
     limits: Limits
     min_duration_ms: int | None
-    passwords: Passwords
+    credentials: Credentials
     login_secret: bytes
     identity: bytes
     started_s: float
@@ -63,7 +65,7 @@ class Start(msgspec.Struct, frozen=True):
 class Update(msgspec.Struct, frozen=True):
     """The current state of the main process, and the counters of the other workers."""
 
-    passwords: Passwords
+    credentials: Credentials
     followers: list[FollowerReport]
     totals: dict[str, Counters]
 

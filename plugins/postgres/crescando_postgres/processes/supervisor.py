@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import selectors
 import socket
@@ -20,12 +19,12 @@ from crescando.errors import ClosedError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth
 from crescando_postgres.activity.backends import Census, summed
-from crescando_postgres.activity.monitor import STALL_S, Monitor
+from crescando_postgres.activity.monitor import Monitor
 from crescando_postgres.endpoint import Endpoint
 from crescando_postgres.follow.progress.relay import reports
 from crescando_postgres.limits import Limits
 from crescando_postgres.processes.child import STOP_S, Child
-from crescando_postgres.processes.messages import Counts, Passwords, Start, StoreAddress, Update
+from crescando_postgres.processes.messages import Counts, Credentials, Start, StoreAddress, Update
 
 if TYPE_CHECKING:
     import crescando
@@ -53,7 +52,7 @@ class Supervisor:
         self.store, self.endpoint = store, endpoint
         warm_kernels()
         self._address, self._n_workers, self._limits = address, n_workers, limits
-        self._passwords = Passwords.of(password, read_only_password, 0)
+        self._credentials = Credentials.of(password, read_only_password, endpoint.tls, 0)
         self._min_duration_ms: int | None = None
         self._login_secret, self._identity, self._started_s = (
             secrets.token_bytes(),
@@ -77,15 +76,15 @@ class Supervisor:
         return self._monitor.dashboard.start(host, port)
 
     def reload(self, *, password: str | None, read_only_password: str | None) -> None:
-        """See `Server.reload`. It checks the files, and then waits until the workers have read them too."""
+        """See `Server.reload`. It waits until the workers use the new credentials too."""
         with self._reloading:
-            former = self._passwords
-            owner, reader = former.decoded()
+            former = self._credentials
+            owner, reader = former.passwords()
             password = owner if password is None else password
             read_only_password = reader if read_only_password is None else read_only_password
-            self.endpoint.read_tls()
+            tls = self.endpoint.read_tls()
             auth.Logins(password, read_only_password)
-            self._passwords = Passwords.of(password, read_only_password, former.generation + 1)
+            self._credentials = Credentials.of(password, read_only_password, tls, former.generation + 1)
             end_s = monotonic() + _RELOAD_S
             while monotonic() < end_s and any(
                 (report := each.report) and report.generation == former.generation for each in self._children
@@ -160,15 +159,13 @@ class Supervisor:
             child.join(end_s)
 
     def _start(self) -> Start:
-        files = self.endpoint.tls_files
         return Start(
             store=self._address,
             address=self.endpoint.address,
-            tls_files=None if files is None else (os.fsencode(files[0]), os.fsencode(files[1])),
             requires_tls=self.endpoint.requires_tls,
             limits=self._limits,
             min_duration_ms=self._min_duration_ms,
-            passwords=self._passwords,
+            credentials=self._credentials,
             login_secret=self._login_secret,
             identity=self._identity,
             started_s=self._started_s,
@@ -176,7 +173,7 @@ class Supervisor:
 
     def _update(self, child: Child) -> Update:
         others = [each.census().totals for each in self._children if each is not child]
-        return Update(self._passwords, reports(self.store), summed([child.former_totals, *others]))
+        return Update(self._credentials, reports(self.store), summed([child.former_totals, *others]))
 
     def _census(self) -> Census:
         parts = [each.census() for each in self._children]
@@ -186,5 +183,4 @@ class Supervisor:
 
 def _preference(child: Child) -> tuple[bool, int]:
     """Order the workers by their connections, but put one that does not respond last."""
-    report = child.report
-    return report is None or report.heartbeat_s < monotonic() - STALL_S, child.n_open
+    return not child.is_responding, child.n_open

@@ -9,13 +9,16 @@ if __name__ == "__main__":
 
 # isort: split
 import asyncio
+import logging
 import os
 import socket
 import sys
+import tempfile
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection as Channel
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -35,22 +38,34 @@ _log = get_logger("crescando_postgres")
 _decode_update = msgspec.msgpack.Decoder(Update).decode
 
 
+@contextmanager
+def _file_of(pem: bytes | None) -> Iterator[Path | None]:
+    """Yield a private file with a certificate and its key, because `ssl` reads them only from files."""
+    if pem is None:
+        yield None
+        return
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(pem)
+        file.flush()
+        yield Path(file.name)
+
+
 class WorkerServer(Server):
     """The part of a server in one process. The limit of connections applies to all parts together."""
 
     def __init__(
         self, store: crescando.Store[Any], start: Start, number: int, counts: Counts, clients: socket.socket
     ) -> None:
-        certificate, key = (None, None) if start.tls_files is None else map(os.fsdecode, start.tls_files)
-        endpoint = Endpoint(start.address, certificate=certificate, key=key, require_tls=start.requires_tls)
-        password, reader = start.passwords.decoded()
+        with _file_of(start.credentials.pem) as pem:
+            endpoint = Endpoint(start.address, certificate=pem, key=pem, require_tls=start.requires_tls)
+        password, reader = start.credentials.passwords()
         super().__init__(store, endpoint, password=password, read_only_password=reader, limits=start.limits)
         self.logins = auth.Logins(password, reader, start.login_secret)
         self.log_slow_statements(start.min_duration_ms)
         self.shared.backends.started_s = start.started_s
         self.shared.siblings.identity = start.identity
         self._number, self._counts, self._clients = number, counts, clients
-        self._generation = start.passwords.generation
+        self._generation = start.credentials.generation
         self._adoptions: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
@@ -106,12 +121,14 @@ class WorkerServer(Server):
 
     def apply(self, update: Update) -> Report:
         """Adopt the state of the main process, and return that of this one. Do not call it in the loop."""
-        if update.passwords.generation != self._generation:
-            self._generation = update.passwords.generation
-            password, reader = update.passwords.decoded()
+        if update.credentials.generation != self._generation:
+            self._generation = update.credentials.generation
+            password, reader = update.credentials.passwords()
             try:
-                self.reload(password=password, read_only_password=reader)
-            except CrescandoError as error:
+                with _file_of(update.credentials.pem) as pem:
+                    self.endpoint.tls_files = None if pem is None else (pem, pem)
+                    self.reload(password=password, read_only_password=reader)
+            except (CrescandoError, OSError) as error:
                 _log.error("reload failed in process %d: %s", os.getpid(), error)
         relay.receive(self.store, update.followers)
         self.shared.siblings.totals = update.totals
@@ -134,6 +151,7 @@ def main(number: int, control: int, clients: int, counts: int) -> int:
     for descriptor in control, clients, counts:
         os.set_inheritable(descriptor, False)
     service.prepare_process()
+    logging.getLogger("crescando.warming").setLevel(logging.ERROR)  # The main process has the same warnings.
     channel = Channel(control)
     try:
         start = msgspec.msgpack.decode(channel.recv_bytes(), type=Start)
