@@ -29,7 +29,8 @@ _TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
 """The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
 
 _INERTIA = 1.25
-"""A join changes its method only to save this factor, since it must then compile and may build an index."""
+"""A join leaves a kept index only to save this factor, since it must then compile. The reverse change has no
+such threshold, because scans that are underestimated cost far more than a compilation."""
 
 _GUESSED_SHARE = 0.3
 """That of the groups which satisfy a predicate, until an execution has counted them."""
@@ -180,8 +181,8 @@ class Router:
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
             is_filtered = inner.where is not None or inner.joins or inner.conditions
             scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
-            if self._previous is not None:
-                scanning *= _INERTIA if number in self._previous.in_place else 1 / _INERTIA
+            if self._previous is not None and number in self._previous.in_place:
+                scanning *= _INERTIA
             evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
             is_cheaper = not is_filtered or _IN_PLACE * n_rows + evaluating < scanning
             if (
