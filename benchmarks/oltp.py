@@ -46,11 +46,12 @@ class Size(NamedTuple):
 
 
 class Server(NamedTuple):
-    """How clients reach a server."""
+    """How clients reach a server. `pid` is that of crescando's main process."""
 
     port: int
     user: str
     database: str
+    pid: int = 0
 
     @property
     def url(self) -> str:
@@ -67,15 +68,15 @@ class Server(NamedTuple):
 
 
 @contextmanager
-def crescando_server() -> Iterator[Server]:
+def crescando_server(*arguments: str) -> Iterator[Server]:
     """Run the PostgreSQL plug-in on an empty directory."""
     server = Server(free_ports(1)[0], "crescando", "crescando")
     with closing(Group("crescando", ON_DISK)) as group:
         options = "--db", str(group.folder / "db"), "--listen", f"{HOST}:{server.port}"
-        command = [sys.executable, "-m", "crescando_postgres", no_reuse_flag(), *options]
-        group.start("server", command, environment={"CRESCANDO_PASSWORD": PASSWORD})
+        command = [sys.executable, "-m", "crescando_postgres", no_reuse_flag(), *options, *arguments]
+        process = group.start("server", command, environment={"CRESCANDO_PASSWORD": PASSWORD})
         group.wait_until(server.answers, "answer of the server", 120)
-        yield server
+        yield server._replace(pid=process.pid)
 
 
 @contextmanager
@@ -99,7 +100,8 @@ def _number(pattern: str, output: str) -> float:
     return float(found[1])
 
 
-def _pgbench(server: Server, *options: object) -> str:
+def pgbench(server: Server, *options: object) -> str:
+    """Run pgbench against a server, and return its output."""
     return _run(Path(program_folder() or "", "pgbench"), *options, server.url)
 
 
@@ -117,7 +119,7 @@ def _sysbench(server: Server, size: Size, *options: object) -> str:
 
 def load(server: Server, size: Size) -> None:
     """Create and fill the tables of both programs."""
-    _pgbench(server, "-i", "-q", "-s", size.scale)
+    pgbench(server, "-i", "-q", "-s", size.scale)
     _sysbench(server, size, "oltp_read_write", "prepare")
 
 
@@ -134,7 +136,7 @@ def pgbench_rate(server: Server, script: str, n_clients: int, size: Size) -> tup
     """Return the committed transactions per second and the failed ones; raise if the balances disagree."""
     before, n_threads = _balances(server), min(n_clients, os.cpu_count() or 1)
     options = "-n", "-M", "prepared", "-b", script, "-c", n_clients, "-j", n_threads, "-T", size.seconds
-    output = _pgbench(server, *options)
+    output = pgbench(server, *options)
     accounts, tellers, branches, history = (x - y for x, y in zip(_balances(server), before, strict=True))
     if accounts != history or not tellers == branches == (history if script == "tpcb-like" else 0):
         raise RuntimeError(

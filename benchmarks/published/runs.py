@@ -49,6 +49,7 @@ RUNS = {
     "tenants": Run("tenants", "--only written --seconds 4 --clients 1 8 64 --no-calls", figures.dashboards),
     "apps": Run("apps", "", figures.apps),
     "oltp": Run("oltp", "", figures.oltp),
+    "processes": Run("processes", "", figures.unchanged),
     "functions": Run("functions", "--only few many", figures.functions),
     "changes": Run("changes", "", figures.unchanged, "changes.png"),
     "loading": Run("loading", "", figures.unchanged),

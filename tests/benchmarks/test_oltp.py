@@ -1,6 +1,6 @@
 import pytest
 
-from benchmarks import oltp
+from benchmarks import oltp, processes
 from tests.scale import full_only
 from tests.system import needs
 
@@ -21,3 +21,12 @@ def test_unchanged_clients_run_without_conflicts_and_a_wrong_balance_is_noticed(
         monkeypatch.setattr(oltp, "_balances", lambda _: next(totals))
         with pytest.raises(RuntimeError, match="changed the balances"):
             oltp.pgbench_rate(server, "tpcb-like", 1, SIZE)
+
+
+@full_only
+@needs("postgres")
+def test_the_time_of_the_workers_is_counted_apart_from_that_of_the_main_process():
+    found = processes.compare(SIZE)
+
+    assert found.keys() == {"key", "tpcb", "dashboard"}
+    assert all(each["main_us"] > 0 and each["workers_us"] > 0 for each in found.values())
