@@ -19,7 +19,6 @@ from benchmarks.peers.http2 import DATA, END_HEADERS, END_STREAM, HEADERS, WINDO
 from benchmarks.peers.lane import Lane, key_of
 from benchmarks.peers.nats import NatsLane
 from benchmarks.peers.processes import Group
-from benchmarks.peers.redis import RedisLane
 from benchmarks.peers.trio import Load, Trio
 from tests.scale import full_only
 
@@ -201,12 +200,6 @@ def talk(make: Callable[[Heard], Lane], replies: Sequence[bytes], requests: int 
         return heard
 
     return asyncio.run(exchange())
-
-
-def test_redis_write_on_too_few_members_is_refused() -> None:
-    heard = talk(lambda listener: RedisLane(b"v", 1, listener), [b"+OK\r\n:", b"2\r\n+OK\r\n", b":1\r\n"])
-
-    assert (heard.settled, heard.refused) == (1, [":1"])
 
 
 def test_nats_error_is_refused() -> None:
