@@ -56,6 +56,15 @@ def eventually(condition):
         time.sleep(0.01)
 
 
+def waits_for_lock(store, pending, is_retrying=lambda: False):
+    """Return True once the store lists a session as waiting, or False if the statement finishes instead."""
+    listing = LockTable.of(store._dispatcher).listing
+    eventually(
+        lambda: pending.done() or is_retrying() or any(each.waiting for each in listing.fetch().values())
+    )
+    return not pending.done()
+
+
 @pytest.fixture
 def commits():
     with patch.object(WriteBranch, "commit", autospec=True, side_effect=WriteBranch.commit) as counted:
@@ -257,8 +266,10 @@ def test_a_sample_does_not_outlast_its_rows(store, commits, change):
 
 
 def test_the_client_leaves_long_strings_to_storage(store, estimates):
-    store.sql("DELETE FROM t WHERE reverse(repeat(name, 100)) = 'x' OR id < 0")
-    assert estimates.called
+    deleted = store.sql("DELETE FROM t WHERE reverse(repeat(name, 100)) = repeat('21', 100) OR id < 0")
+
+    assert (estimates.call_count, deleted.affected) == (1, 1)
+    assert store.sql("SELECT id FROM t WHERE id BETWEEN 11 AND 13 ORDER BY id").rows() == [(11,), (13,)]
 
 
 def test_pipelined_writes_are_not_estimated_one_by_one(store):

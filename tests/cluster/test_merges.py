@@ -3,7 +3,7 @@
 import shutil
 import threading
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from random import Random
@@ -26,12 +26,13 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
+from crescando.transactions.atomic.write import AtomicWrite
 from crescando.transactions.buffer.overlay import KeyedOverlay
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
 from crescando.transactions.merging.staging import StagingTable
 from tests.branches import all_large
-from tests.cluster.test_large_writes import eventually
+from tests.cluster.test_large_writes import eventually, waits_for_lock
 from tests.scale import quick_cases
 
 pytestmark = pytest.mark.real_thresholds
@@ -98,7 +99,7 @@ def test_only_conflicting_writes_wait(store):
             other.sql("UPDATE t SET visits = 1, name = 'seen' WHERE id = 1")
             assert one(store, "SELECT sum(n) FROM t") == (0,)
             conflicting = pool.submit(late.sql, "UPDATE t SET n = 2 * n + 1 WHERE id = 1")
-            assert not wait([conflicting], 0.3).done
+            assert waits_for_lock(store, conflicting)
         assert (large.result().affected, conflicting.result().affected) == (N_ROWS // 2, 1)
     assert one(store, "SELECT n, visits, name FROM t WHERE id = 1") == (21, 1, "seen")
     assert one(store, "SELECT sum(n) FROM t") == (5 * N_ROWS + 11,)
@@ -124,8 +125,12 @@ def test_a_fence_covers_only_the_rows_of_its_conditions(statement, waits):
         with paused() as reached:
             large = pool.submit(store.sql, f"{JOINED} AND visits > 0")
             assert reached.wait(60)
-            small = pool.submit(store.session("other").sql, statement)
-            assert bool(wait([small], 0.3 if waits else 60).done) != waits
+            # A write without row locks whose guard finds a fenced row is repeated, instead of being queued.
+            with patch.object(
+                AtomicWrite, "_attempt", autospec=True, side_effect=AtomicWrite._attempt
+            ) as tried:
+                small = pool.submit(store.session("other").sql, statement)
+                assert waits_for_lock(store, small, lambda: tried.call_count > 3) == waits
         assert (large.result().affected, small.result().rejected) == (N_ROWS // 2 - 50, 0)
 
 
@@ -138,7 +143,7 @@ def test_a_transaction_cannot_pass_a_fence(store):
             large = pool.submit(store.sql, JOINED)
             assert reached.wait(60)
             small = pool.submit(store.session("other").run_transaction, double)
-            assert not wait([small], 0.3).done
+            assert waits_for_lock(store, small)
         large.result(), small.result()
     assert one(store, "SELECT n FROM t WHERE id = 1") == (21,)
 

@@ -2,7 +2,6 @@
 
 import shutil
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from unittest.mock import patch
@@ -13,7 +12,7 @@ import crescando
 from crescando.client.alteration import changes
 from crescando.client.integrity import violations
 from crescando.errors import ConstraintError, CrescandoError, StatementError
-from tests.cluster.test_large_writes import N_ROWS, eventually, filled, held
+from tests.cluster.test_large_writes import N_ROWS, eventually, filled, held, waits_for_lock
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -237,7 +236,7 @@ def test_a_waiting_write_is_not_overtaken(store):
     table = store.table("t")
     with validating(store, UNIQUE):
         handles = table.insert([(-1, 1, "")]), table.insert([(-2, -2, "")])
-        time.sleep(0.2)
+        assert waits_for_lock(store, handles[0])
         assert not handles[1].done()
     assert [each.result().affected for each in handles] == [1, 1]
 
@@ -246,7 +245,6 @@ def test_a_large_update_of_a_pending_key_waits():
     with crescando.open(timeout_s=120) as store:
         with validating(filled(store), UNIQUE):
             update = store.sql_nowait("UPDATE t SET n = id + 2")
-            time.sleep(0.2)
-            assert not update.done()
+            assert waits_for_lock(store, update)
         assert update.result().affected == N_ROWS
         assert any(each.get("branch_commits") for each in store.cluster.statistics().values())
