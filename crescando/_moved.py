@@ -24,6 +24,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "administration.questions": ("administration.queries",),
     "administration.wishes": ("administration.requests",),
     "backend": ("backend.loop_backend",),
+    "cgroups": ("common.cgroups",),
     "client.alteration.views": ("query.view_changes",),
     "client.answer": ("client.data.answer",),
     "client.atomic": ("transactions.atomic",),

@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from crescando._clock import time
+from crescando.common.clock import time
 from crescando.errors import CredentialsError
 from crescando.protocol.authorization import ROLES
 from crescando.transport.causes import error_message

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 
-from crescando.cgroups import usable_cores
+from crescando.common.cgroups import usable_cores
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.engine.kv.engine import create as create_kv

@@ -28,6 +28,8 @@ CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "
 SPARK_PLANNING = "crescando/spark/pushdown/planner.py", "pickle"
 """Spark pickles a data source and its partitions between its own processes. None of that reaches a store."""
 CODE_CARRYING_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
+KERNEL_ANALYSIS = "crescando/warming/linking/exports.py", "compile"
+"""The linker compiles the package's own source to list the names that it reads, and does not run it."""
 CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
 
 LAZY = frozenset({"pandas", "pyarrow", "polars", "pyspark", "rich", "prometheus_client"})
@@ -128,7 +130,8 @@ def within(name: str, homes: tuple[str, ...]) -> bool:
 
 
 def _check_place(path: str, name: str) -> Iterator[Fault]:
-    for part in name.split("."):
+    # The one exception is the top-level package of the private modules that several layers share.
+    for part in name.removeprefix("common").split("."):
         if part in VAGUE_NAMES:
             yield Fault(path, 1, "name", f"{part!r} does not say what the module is for")
 
@@ -157,7 +160,8 @@ def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> It
             continue
         called = node.func
         if isinstance(called, ast.Name) and called.id in CODE_CARRYING_CALLS:
-            yield Fault(path, node.lineno, "code", f"{called.id}() runs text")
+            if (path, called.id) != KERNEL_ANALYSIS:
+                yield Fault(path, node.lineno, "code", f"{called.id}() runs text")
         elif (
             isinstance(called, ast.Attribute)
             and called.attr in CODE_CARRYING_CALLS
@@ -169,7 +173,9 @@ def _check_code_carrying(path: str, tree: ast.Module, found: list[Import]) -> It
 
 def _check_purity(path: str, tree: ast.Module, found: list[Import]) -> Iterator[Fault]:
     for item in found:
-        package = "time" if item.module.startswith("crescando._clock") else item.module.partition(".")[0]
+        package = (
+            "time" if item.module.startswith("crescando.common.clock") else item.module.partition(".")[0]
+        )
         if package in IMPURE_MODULES and (path, package) != ADDRESSING:
             yield Fault(path, item.line, "purity", f"a core imports {item.module}")
         if package == "random" and item.module not in ("random", "random.Random"):

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from crescando._logs import flush_logs
+from crescando.common.logs import flush_logs
 
 FORMATTER = logging.Formatter("%(levelname)-8s %(name)s:%(filename)s:%(lineno)d %(message)s")
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from crescando import cgroups
+from crescando.common import cgroups
 from crescando.spec import ClusterSpec
 
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from crescando.scopes import common, covers, cut, merged, subtract
+from crescando.common.scopes import common, covers, cut, merged, subtract
 from crescando.types import RING_MAX, KeyRange, Scope
 from tests.scale import quick_cases
 

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from crescando._signals import refuse_reentry
 from crescando.administration.events import EventLog, EventStream
 from crescando.administration.moves import Move, MoveTracker
 from crescando.administration.queries import AdminQueries
@@ -21,6 +20,7 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline
+from crescando.common.signals import refuse_reentry
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.comparison import Difference

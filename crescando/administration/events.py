@@ -14,12 +14,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from crescando._arguments import former_arguments
-from crescando._signals import refuse_reentry
-from crescando._threads import Future
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
+from crescando.common.arguments import former_arguments
+from crescando.common.signals import refuse_reentry
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId

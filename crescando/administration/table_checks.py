@@ -12,12 +12,12 @@ from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline, result_steps, wait
 from crescando.client.table import Table
+from crescando.common.scopes import covers
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.errors import CrescandoError, UnknownTableError
 from crescando.routing.comparison import Difference
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, TableSchema
-from crescando.scopes import covers
 
 
 def verified(

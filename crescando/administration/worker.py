@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando._logs import get_logger
-from crescando._threads import Condition, Future, in_one_step
+from crescando.common.logs import get_logger
+from crescando.common.threads import Condition, Future, in_one_step
 from crescando.errors import ClosedError
 
 logger = get_logger(__name__)

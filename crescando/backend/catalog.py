@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from crescando._threads import Future
 from crescando.backend.config import ConfigRequests, PollCheck
 from crescando.backend.lost_objects import LostObjects
 from crescando.catalog.differences import changes
@@ -20,6 +19,7 @@ from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import fail, resolve
+from crescando.common.threads import Future
 from crescando.errors import (
     LOCKED,
     ClosedError,

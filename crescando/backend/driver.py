@@ -20,9 +20,6 @@ from operator import attrgetter
 from threading import Lock
 from typing import Any, cast
 
-from crescando._clock import perf_counter
-from crescando._signals import refuse_reentry
-from crescando._threads import Future, cannot_wait
 from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
@@ -32,6 +29,9 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import perf_counter
+from crescando.common.signals import refuse_reentry
+from crescando.common.threads import Future, cannot_wait
 from crescando.engine.guard import unguarded
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError

@@ -16,14 +16,14 @@ from threading import Event, get_ident
 from typing import Any, TypeVar
 from weakref import WeakMethod
 
-from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.backend.snapshots import Waiter
 from crescando.client.futures.promise import fail, resolve, then
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
 from crescando.protocol.requests import LoadBegin
-from crescando.roles.client.fenced import FencedClient, FindLogged
+from crescando.roles.client.single_run import FindLogged, SingleRunClient
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
@@ -44,7 +44,7 @@ class PausingBackend(ReconnectingBackend):
 
     def __init__(
         self,
-        make_core: Callable[[], FencedClient],
+        make_core: Callable[[], SingleRunClient],
         discover: Callable[[], asyncio.Future[StoreConfig | None]],
         loop: LoopThread,
         transport: Transport,
@@ -134,7 +134,7 @@ class PausingBackend(ReconnectingBackend):
             self._after_turn(core)
 
     def wake(self, find_logged: FindLogged, refusal: OperationError | None) -> None:
-        """Continue with a new holder; see `FencedClient.resolve`."""
+        """Continue with a new holder; see `SingleRunClient.resolve`."""
         self._resolve(find_logged, refusal)
         self._begin()
         self._start_deferred(lambda _: True)

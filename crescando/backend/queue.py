@@ -26,7 +26,7 @@ from contextlib import suppress
 from functools import partial
 from threading import Lock
 
-from crescando._signals import refuse_reentry
+from crescando.common.signals import refuse_reentry
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.runtime.loop import LoopThread

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from crescando._logs import get_logger
-from crescando._threads import Future
 from crescando.backend.config import POLL_INTERVAL_S, PollCheck
 from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend
@@ -25,6 +23,8 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import IdleTimeout
 from crescando.client.locks.table import LOST
+from crescando.common.logs import get_logger
+from crescando.common.threads import Future
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -39,8 +39,8 @@ from crescando.errors import (
 from crescando.protocol.commits import decode_certificate
 from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.core import CANCELLED_UNSENT
-from crescando.roles.client.fenced import FencedClient
 from crescando.roles.client.lock_session import LockSession
+from crescando.roles.client.single_run import SingleRunClient
 from crescando.roles.client.tracking.records import Completion, TokenBatch
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
@@ -88,11 +88,11 @@ class ReconnectingBackend(LoopBackend):
         `SessionRefusedError` if this client may not use the cluster.
     """
 
-    core: FencedClient
+    core: SingleRunClient
 
     def __init__(
         self,
-        make_core: Callable[[], FencedClient],
+        make_core: Callable[[], SingleRunClient],
         discover: Callable[[], asyncio.Future[StoreConfig | None]],
         loop: LoopThread,
         transport: Transport,
@@ -101,7 +101,7 @@ class ReconnectingBackend(LoopBackend):
         self._make_core, self._discover = make_core, discover
         self._held: deque[tuple[float, _Work]] = deque()
         """Unsent work, each item with the time at which it fails."""
-        self._draining: dict[FencedClient, Pump] = {}
+        self._draining: dict[SingleRunClient, Pump] = {}
         """Replaced client processes that still await outcomes."""
         self._controls: dict[int, _Control] = {}
         """Started control requests by token, so that unsent ones can be held again."""
@@ -309,7 +309,7 @@ class ReconnectingBackend(LoopBackend):
                 self._is_ticking = True
                 self._loop.loop.call_later(TICK_S, self._tick)
 
-    def _hold_unsent(self, core: FencedClient) -> None:
+    def _hold_unsent(self, core: SingleRunClient) -> None:
         deadline_s = self._held[0][0] if self._held else self._deadline_s()
         for token, request in reversed(core.take_unsent()):
             if request is not None:
@@ -378,7 +378,7 @@ class ReconnectingBackend(LoopBackend):
                 )
         self._await_join(self.core)
 
-    def _await_join(self, core: FencedClient, pause_s: float = POLL_INTERVAL_S / 8) -> None:
+    def _await_join(self, core: SingleRunClient, pause_s: float = POLL_INTERVAL_S / 8) -> None:
         """Poll the configuration: the join is not acknowledged while any key range is unavailable."""
 
         def on_reply(completion: Completion) -> None:

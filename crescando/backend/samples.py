@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 
-from crescando._threads import Future
 from crescando.backend.config import POLL_INTERVAL_S
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import fail, resolve
+from crescando.common.scopes import covers
+from crescando.common.threads import Future
 from crescando.errors import DeadlineError, NoQuorumError
 from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
-from crescando.scopes import covers
 from crescando.types import KeyRange, ProcessId
 
 CONNECT_S = 2.0

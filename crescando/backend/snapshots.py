@@ -13,9 +13,9 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from crescando._threads import Future
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise, then
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import (

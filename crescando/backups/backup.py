@@ -23,8 +23,6 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.backend.loop_backend import LoopBackend
 from crescando.backups.parquet import BackupWriter, portable_column
 from crescando.backups.routing_state import RoutingRestore, with_routing
@@ -35,6 +33,8 @@ from crescando.client.alteration.changes import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.format import Counter, Manifest, Marker, State

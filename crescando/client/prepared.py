@@ -14,15 +14,15 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from crescando._arguments import former_arguments
-from crescando._signals import refuse_reentry
-from crescando._slices import yielding_slices
 from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import with_warnings
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
+from crescando.common.arguments import former_arguments
+from crescando.common.signals import refuse_reentry
+from crescando.common.slices import yielding_slices
 from crescando.engine.functions import plugins
 from crescando.errors import (
     KeyUpdateError,

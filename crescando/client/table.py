@@ -15,8 +15,6 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from crescando._arguments import former_arguments
-from crescando._threads import Future
 from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
@@ -39,6 +37,8 @@ from crescando.client.prepared import (
     copied,
     submit_once,
 )
+from crescando.common.arguments import former_arguments
+from crescando.common.threads import Future
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, RefusedError, SpecError, StatementError

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crescando._clock import monotonic
 from crescando.client.execution import timings
+from crescando.common.clock import monotonic
 from crescando.dashboard.view import Figure, Service
 from crescando.nodes.monitor.metrics import Family
 

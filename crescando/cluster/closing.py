@@ -13,11 +13,11 @@ from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
-from crescando._signals import start_apart
-from crescando._threads import in_one_step
 from crescando.client.execution.unread import POLL_S
 from crescando.client.futures.waiting import block_all
 from crescando.client.futures.workers import join_workers
+from crescando.common.signals import start_apart
+from crescando.common.threads import in_one_step
 from crescando.session.store import CLOSE_TIMEOUT_S, Store
 
 STALL_S = 3600.0

@@ -16,9 +16,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando._clock import time
-from crescando._logs import get_logger
-from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.backend.loop_backend import LoopBackend
@@ -28,6 +25,9 @@ from crescando.cluster.closing import Claim, close_when_unused, release_if_unuse
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
+from crescando.common.signals import refuse_reentry
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_store

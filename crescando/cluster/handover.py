@@ -19,7 +19,7 @@ from itertools import count
 from math import inf
 from typing import NamedTuple
 
-from crescando._clock import time
+from crescando.common.clock import time
 
 POLL_S = 0.005
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from crescando._clock import time
+from crescando.common.clock import time
 from crescando.errors import DeadlineError, SessionRefusedError
 from crescando.levels import LEVEL, client_refusal
 from crescando.nodes.address_book import AddressBook

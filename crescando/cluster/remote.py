@@ -15,9 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from crescando._clock import time
-from crescando._logs import get_logger
-from crescando._signals import refuse_reentry
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ProcessStatus
@@ -30,6 +27,9 @@ from crescando.client.futures.workers import in_thread
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.locator import Locator
 from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_directory, served_url
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
+from crescando.common.signals import refuse_reentry
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import (
@@ -60,7 +60,7 @@ from crescando.protocol.discovery import (
 from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
-from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.single_run import SingleRunClient
 from crescando.routing.comparison import Difference
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
@@ -214,7 +214,7 @@ class RemoteCluster(Administration):
         return backend
 
     def _reconnecting_backend(self, ended: Callable[[], None]) -> ReconnectingBackend:
-        make_core = partial(self._make_core, FencedClient)
+        make_core = partial(self._make_core, SingleRunClient)
         return ReconnectingBackend(make_core, self._discover, self._loop, self._transport, ended)
 
     def _make_core(self, kind: type[C]) -> C:

@@ -10,7 +10,7 @@ import itertools
 import random
 from collections.abc import Callable
 
-from crescando._clock import time
+from crescando.common.clock import time
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.consensus.base import Reconfiguration

@@ -8,10 +8,10 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from typing import Any
 
-from crescando._clock import monotonic
-from crescando._logs import get_logger
 from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster
+from crescando.common.clock import monotonic
+from crescando.common.logs import get_logger
 from crescando.dashboard.server import Dashboard
 from crescando.dashboard.view import Figure, Service
 from crescando.errors import CrescandoError

@@ -17,14 +17,14 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from crescando._clock import time
-from crescando._logs import get_logger
 from crescando.backend.pausing import PausingBackend
 from crescando.cluster.handover import POLL_S, Phase, Stage, State
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.remote import RemoteCluster, parse_url
 from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
 from crescando.durability.receipts import Outcomes
 from crescando.errors import (
     CredentialsError,
@@ -36,7 +36,7 @@ from crescando.errors import (
     TransportError,
 )
 from crescando.registry import select
-from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.single_run import SingleRunClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import require_native_threads
 from crescando.spec import ClusterSpec
@@ -346,7 +346,7 @@ class SharedCluster(RemoteCluster):
         return [each for each in list(self._backends.values()) if isinstance(each, PausingBackend)]
 
     def _reconnecting_backend(self, ended: Callable[[], None]) -> PausingBackend:
-        make_core = partial(self._make_core, FencedClient)
+        make_core = partial(self._make_core, SingleRunClient)
         backend = PausingBackend(make_core, self._discover, self._loop, self._transport, ended, self._paused)
         participant = self._participant
         backend.is_guest = lambda: participant.held is None

@@ -19,9 +19,9 @@ from importlib import import_module
 from itertools import count
 from pathlib import Path
 
-from crescando._clock import time
 from crescando.cluster.handover import POLL_S, Exit, Phase, State, Status
 from crescando.cluster.served import ACCESS, URL, served_url
+from crescando.common.clock import time
 from crescando.composition.components import Components
 from crescando.durability.directory import DataDirectory, check_kind, checked_root, locked, read_marker
 from crescando.durability.disk import unwritable

@@ -9,8 +9,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-from crescando._clock import time
 from crescando.cluster.router_group import RouterGroup
+from crescando.common.clock import time
 from crescando.composition.assembly import Assembly
 from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes

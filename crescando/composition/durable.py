@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace as replace_fields
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
 from crescando.composition.restart_ring import replication_after, restart_config

@@ -17,8 +17,8 @@ from functools import partial
 from time import sleep
 from typing import TYPE_CHECKING, Any, cast
 
-from crescando._clock import perf_counter
-from crescando._logs import get_logger
+from crescando.common.clock import perf_counter
+from crescando.common.logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
 from crescando.composition.readers import DirectTotals, LoggedScan, Readers

@@ -17,10 +17,10 @@ from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from crescando._clock import time
-from crescando._threads import StoreThread, in_one_step, new_mutex
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
+from crescando.common.clock import time
+from crescando.common.threads import StoreThread, in_one_step, new_mutex
 from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import executors

@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
-from crescando._clock import perf_counter
-from crescando._threads import new_mutex
 from crescando.client.execution.direct import Reads
 from crescando.client.execution.local_rows import outcome_of
+from crescando.common.clock import perf_counter
+from crescando.common.threads import new_mutex
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
 from crescando.engine.base import Engine
 from crescando.engine.scan.engine import ScanEngine

@@ -17,7 +17,7 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import urlsplit
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.dashboard.view import Service, view_of, with_service
 from crescando.errors import CrescandoError
 from crescando.nodes.monitor.health import Health

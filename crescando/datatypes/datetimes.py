@@ -6,7 +6,7 @@ import re
 from datetime import UTC, time, timedelta
 from functools import partial
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.registry import BY_CLASS, DataType, Descriptor, PostgresType, register
 from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND, clock_string
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.json import DEPTH_MAX, quoted
 from crescando.datatypes.registry import DataError
 

@@ -13,7 +13,7 @@ from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import normalise, to_stored

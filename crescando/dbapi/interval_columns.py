@@ -27,7 +27,7 @@ from sqlalchemy import (
 from sqlalchemy.sql.functions import Function
 from sqlalchemy.types import TypeDecorator
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.dbapi.intervals import IntervalCompiler, _from_micros, _kind
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import BY_CLASS, TYPES
 from crescando.schema import DataType
 

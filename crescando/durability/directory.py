@@ -16,7 +16,7 @@ from posixpath import basename
 import msgspec
 from msgspec.structs import replace
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability.catalog import directory_of
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER

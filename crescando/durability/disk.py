@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from crescando._threads import Future
+from crescando.common.threads import Future
 from crescando.errors import DiskError
 
 

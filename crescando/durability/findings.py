@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from crescando.common.scopes import covers, cut
 from crescando.durability.format import State
 from crescando.durability.recovery import Recovery
 from crescando.protocol.findings import Findings, LogEnd, Part, Replica
 from crescando.routing.rubberband.ring import Ring
-from crescando.scopes import covers, cut
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.common.segment_format import Layout as SegmentLayout
 from crescando.levels import DISK_FORMATS, LEVEL
-from crescando.segment_format import Layout as SegmentLayout
 
 VERSION = DISK_FORMATS[LEVEL]
 """The latest format. A cluster writes that of its level."""

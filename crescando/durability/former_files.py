@@ -8,7 +8,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
+from crescando.common.scopes import cut
 from crescando.durability.checkpoint import CheckpointReader
 from crescando.durability.directory import DataDirectory
 from crescando.durability.progress import Progress, Report
@@ -17,7 +18,6 @@ from crescando.durability.row_files import size_of
 from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine, FormerRows, is_segment_engine
 from crescando.errors import DiskError
-from crescando.scopes import cut
 
 _log = get_logger(__name__)
 

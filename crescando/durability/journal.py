@@ -16,8 +16,9 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.catalog.differences import differing
+from crescando.common.scopes import merged
+from crescando.common.threads import Future
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, state_of, with_counters
 from crescando.durability.checkpoint import CheckpointReader, CheckpointWriter, Offload, Steps
@@ -46,7 +47,6 @@ from crescando.roles.storage.persistence import (
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import HaveLoad
 from crescando.routing.store import StoreConfig
-from crescando.scopes import merged
 from crescando.spec import Durability
 from crescando.types import ProcessId, Scope
 

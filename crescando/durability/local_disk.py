@@ -23,7 +23,7 @@ from pathlib import Path
 from posixpath import basename, dirname
 from zlib import crc32
 
-from crescando._threads import Future
+from crescando.common.threads import Future
 from crescando.durability.disk import TEMP_SUFFIX, sync_directory, sync_file, unwritable
 from crescando.durability.format import MARKER
 from crescando.durability.lock import DirectoryLock, replaced

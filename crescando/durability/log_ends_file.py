@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.disk import Disk
 from crescando.durability.sealed_json import is_intact, sealed

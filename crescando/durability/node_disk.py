@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from crescando._clock import monotonic
-from crescando._threads import Future
+from crescando.common.clock import monotonic
+from crescando.common.threads import Future
 from crescando.durability.disk import UnwritableError
 from crescando.durability.local_disk import LocalDisk
 from crescando.durability.lock import DirectoryLock

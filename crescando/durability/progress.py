@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando._clock import time
-from crescando._logs import get_logger
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
 
 INTERVAL_S = 2.0
 """The time before the first report, and between two."""

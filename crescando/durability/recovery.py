@@ -18,8 +18,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from crescando._logs import get_logger
 from crescando.catalog.differences import changes
+from crescando.common.logs import get_logger
+from crescando.common.scopes import common, merged, subtract
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, schemas_of, settled
 from crescando.durability.checkpoint import CheckpointReader, copy_rows, load_records
@@ -36,7 +37,6 @@ from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.schema import TableSchema
-from crescando.scopes import common, merged, subtract
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 _log = get_logger(__name__)

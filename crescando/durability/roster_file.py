@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability import format as stored
 from crescando.durability.disk import Disk
 from crescando.durability.sealed_json import is_intact, sealed

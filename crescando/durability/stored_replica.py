@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
+from crescando.common.scopes import common, merged
 from crescando.durability import format as stored
 from crescando.durability.catalog import scope_of, with_counters
 from crescando.durability.disk import ReadableDisk
 from crescando.durability.log import DamagedLogError, LogReader, Segment, segment_path, segments
 from crescando.durability.manifest import read_manifest
 from crescando.durability.replay import Stream, entries_of
-from crescando.scopes import common, merged
 
 _log = get_logger(__name__)
 

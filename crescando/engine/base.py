@@ -16,6 +16,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.segment_format import Layout
 from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffer, require
 from crescando.engine.expressions.aggregate import States, column_bytes
 from crescando.engine.statement.encoded_rows import EncodedRows
@@ -26,7 +27,6 @@ from crescando.engine.statement.shape import Column, Scalar, Shape
 from crescando.engine.write_results import Written
 from crescando.errors import PluginError
 from crescando.schema import TableSchema
-from crescando.segment_format import Layout
 from crescando.types import KeyRange, ProcessId, Scope
 
 I64 = NDArray[np.int64]

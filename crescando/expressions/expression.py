@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import TYPES
 from crescando.datatypes.intervals import Interval
 from crescando.engine.expressions import case

@@ -20,7 +20,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.expressions.exact import compared

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.files.base import Indices, Mask, as_numpy, matches
 
 KINDS = ("date", "naive", "zoned")

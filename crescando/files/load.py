@@ -24,9 +24,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from crescando._dates import dt
-from crescando._logs import get_logger
-from crescando._threads import Future
 from crescando.catalog.names import PUBLIC, namespace_of, resolve_name
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load
@@ -38,6 +35,9 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import call_back, procedure
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table
+from crescando.common.dates import dt
+from crescando.common.logs import get_logger
+from crescando.common.threads import Future
 from crescando.errors import (
     ConstraintError,
     CrescandoError,

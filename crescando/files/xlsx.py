@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import IO, Literal, NamedTuple
 from xml.etree.ElementTree import Element, iterparse
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.errors import FileError
 
 _MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"

@@ -10,7 +10,7 @@ from math import inf
 from operator import attrgetter
 from queue import Empty, SimpleQueue
 
-from crescando._threads import in_one_step
+from crescando.common.threads import in_one_step
 from crescando.memory.entry import SMALL_BYTES, Entry
 
 INTERVAL_S = 0.01

@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from crescando.cgroups import ROOT, directories, read
+from crescando.common.cgroups import ROOT, directories, read
 from crescando.errors import ConfigError
 
 VARIABLE, QUERY_VARIABLE = "CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"

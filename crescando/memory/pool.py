@@ -28,8 +28,8 @@ from contextlib import contextmanager
 from math import inf
 from typing import NamedTuple
 
-from crescando._clock import time
-from crescando._threads import new_mutex
+from crescando.common.clock import time
+from crescando.common.threads import new_mutex
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
 from crescando.engine.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED

@@ -8,12 +8,12 @@ from contextlib import closing, contextmanager, suppress
 from itertools import count
 from typing import Any, TypeVar
 
-from crescando._threads import Future
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, result_steps, wait
+from crescando.common.threads import Future
 from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from crescando._arguments import former_arguments
+from crescando.common.arguments import former_arguments
 from crescando.composition.assembly import InitialProcesses
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin

@@ -18,10 +18,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from crescando.catalog.names import DATABASE_ENTRY, resolve_name
+from crescando.common.scopes import covers, merged
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SnapshotExpiredError, SpecError, UnknownTableError
 from crescando.schema import TableSchema
-from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
 
 T = TypeVar("T")

@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 import msgspec
 
-from crescando._signals import refuse_blocking
-from crescando._threads import CANNOT_WAIT, Future
 from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
@@ -34,6 +32,8 @@ from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
+from crescando.common.signals import refuse_blocking
+from crescando.common.threads import CANNOT_WAIT, Future
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
 from crescando.engine.statement.row_errors import LargeResultError

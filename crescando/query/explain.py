@@ -7,10 +7,10 @@ from contextlib import suppress
 from html import escape
 from typing import cast
 
-from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.reuse import OBSERVED_READS, row_counts
 from crescando.client.futures.pending import Pending
+from crescando.common.clock import time
 from crescando.engine.guard import call_with
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.expressions.binder.template import Params

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
+from crescando.common.scopes import merged
 from crescando.routing.control import RangeDigest, ReportDigests
-from crescando.scopes import merged
 from crescando.types import ProcessId, Scope
 
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.catalog.differences import changes
+from crescando.common.scopes import merged
 from crescando.routing.batch import Message
 from crescando.routing.control import Depart, Leave, decode_control
 from crescando.routing.definitions import declared
 from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
-from crescando.scopes import merged
 from crescando.types import ProcessId, Scope
 
 

@@ -16,10 +16,10 @@ from contextlib import suppress
 from contextvars import Context
 from typing import TypeVar
 
-from crescando._clock import time
-from crescando._logs import get_logger
-from crescando._signals import refuse_blocking, refuse_reentry
-from crescando._threads import Future, StoreThread, new_mutex
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
+from crescando.common.signals import refuse_blocking, refuse_reentry
+from crescando.common.threads import Future, StoreThread, new_mutex
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
@@ -39,7 +39,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     except (ImportError, OSError, RuntimeError):  # The last is raised once the main thread has returned.
         standard = asyncio.new_event_loop()
         with suppress(AttributeError):  # The application's policy may have chosen another implementation.
-            standard.time = time.monotonic  # type: ignore[method-assign]  # See `_clock`.
+            standard.time = time.monotonic  # type: ignore[method-assign]  # See `common.clock`.
         return standard
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
     return loop

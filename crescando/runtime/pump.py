@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, DiskError, RemoteProtocolError
 from crescando.process import DRAINED, LEFT, Handle, Output, ProcessCore, Scheduler
 from crescando.transport.base import Channel, Transport

@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
-from crescando._clock import time
-from crescando._threads import StoreThread
+from crescando.common.clock import time
+from crescando.common.threads import StoreThread
 from crescando.runtime.affinity import ThreadAffinity
 
 T = TypeVar("T")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from crescando._signals import refuse_reentry
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.common.signals import refuse_reentry
 from crescando.query.dialects import POSTGRES
 
 if TYPE_CHECKING:

@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Self
 
-from crescando._arguments import former_arguments
-from crescando._signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.catalog.names import resolve_name
 from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load
@@ -16,6 +14,8 @@ from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
+from crescando.common.arguments import former_arguments
+from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
 from crescando.query.dialects import NATIVE

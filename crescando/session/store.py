@@ -20,10 +20,6 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import msgspec
 
-from crescando._clock import time
-from crescando._logs import flush_logs
-from crescando._signals import ends_work, refuse_blocking, refuse_reentry, start_apart
-from crescando._threads import Future, cannot_wait, new_mutex
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
@@ -43,6 +39,10 @@ from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
+from crescando.common.clock import time
+from crescando.common.logs import flush_logs
+from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
+from crescando.common.threads import Future, cannot_wait, new_mutex
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params

@@ -8,7 +8,7 @@ from functools import partial
 from time import time
 from typing import Any, NamedTuple, TypeVar
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.sql.constant import AssumedUtc
 from crescando.sql.search_path import SearchPath
 

@@ -23,7 +23,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import BY_CLASS, datetimes, elements, vardecimal
 from crescando.datatypes.array_literals import (
     ELEMENTS_MAX,

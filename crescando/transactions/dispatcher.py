@@ -13,8 +13,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import combine_writes, writes_of
@@ -26,6 +24,8 @@ from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.locks.locker import Locker
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ClosedError,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from crescando._signals import refuse_reentry
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
+from crescando.common.signals import refuse_reentry
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import SchemaChanged
 

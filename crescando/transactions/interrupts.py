@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando._threads import is_main_thread
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.common.threads import is_main_thread
 
 
 def run_uninterrupted(session: Dispatcher, work: Callable[[], None]) -> None:

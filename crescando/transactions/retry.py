@@ -13,13 +13,13 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from crescando._clock import time
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
 from crescando.client.locks.deadlocks import LastingDeadlockError
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,

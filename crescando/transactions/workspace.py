@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec import structs
 
-from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -18,6 +17,7 @@ from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
 from crescando.client.locks.locker import Locker
+from crescando.common.threads import Future
 from crescando.errors import (
     ConflictError,
     ReadCancelledError,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 
 logger = get_logger(__name__)
 

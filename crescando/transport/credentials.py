@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CredentialsError
 from crescando.transport.causes import explain_tls_error
 from crescando.transport.identity import Certificate, certificate_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CredentialsError
 from crescando.transport.base import Endpoint, Transport
 from crescando.types import ProcessId

@@ -11,8 +11,8 @@ import datetime
 import random
 from collections.abc import Callable, Collection
 
-from crescando._clock import time
-from crescando._logs import get_logger
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
 from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import SocketLimits

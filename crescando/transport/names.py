@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from crescando._threads import Future
+from crescando.common.threads import Future
 
 LOOKUP_S = 0.5
 """How long a dial waits for the name service if the name has been resolved before."""

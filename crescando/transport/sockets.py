@@ -29,8 +29,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from crescando._clock import time
-from crescando._logs import get_logger
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
 from crescando.transport import tcp

@@ -19,8 +19,8 @@ import threading
 from pathlib import Path
 from typing import Literal
 
-from crescando._clock import time
-from crescando._logs import get_logger
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
 from crescando.engine import kernels
 from crescando.runtime.children import python_command
 from crescando.warming import cache, compiler, linked

@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando import _signals, dbapi
+from crescando import dbapi
+from crescando.common import signals
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -214,7 +215,7 @@ def test_every_use_ends_at_any_point_of_every_other(store: Store, interrupted: s
 def test_a_handler_can_use_the_objects_that_it_has_interrupted(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_signals, "ENDING_S", 0.005)
+    monkeypatch.setattr(signals, "ENDING_S", 0.005)
     table, tx, pinned = store.table("t"), store.begin(isolation="read committed"), store.pin("t")
     prepared, feed = table.prepare_select("id = ?"), table.subscribe("id > 9")
     deletion = table.prepare_delete("id > 9")
@@ -246,7 +247,7 @@ def test_a_handler_can_use_the_objects_that_it_has_interrupted(
 
 
 def test_the_interruptions_find_a_handler_that_is_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_signals, "_is_nested", lambda: False)
+    monkeypatch.setattr(signals, "_is_nested", lambda: False)
     with opened() as store:
         read = partial(USES["key"], store)
         read()
@@ -260,7 +261,7 @@ def test_the_interruptions_find_a_handler_that_is_not_refused(monkeypatch: pytes
 
 @pytest.mark.parametrize("interrupted", ["key", "scan", "write", "join", "locks"])
 def test_a_handler_closes_the_store_at_any_point(interrupted: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_signals, "ENDING_S", 0.02)
+    monkeypatch.setattr(signals, "ENDING_S", 0.02)
     for after in count(5, scaled(97, 7)):
         store, points = opened(), count()
         USES[interrupted](store)

@@ -12,7 +12,7 @@ from itertools import count
 import pytest
 
 import crescando
-from crescando import _logs
+from crescando.common import logs
 from crescando.errors import CrescandoError, OperationError, RefusedError
 from tests.scale import scaled
 
@@ -47,7 +47,7 @@ def in_loop(store, function):
 
 
 def log_in_loop(store, message):
-    in_loop(store, lambda: _logs.get_logger("crescando.test").warning(message))
+    in_loop(store, lambda: logs.get_logger("crescando.test").warning(message))
 
 
 class Garbage:
@@ -82,7 +82,7 @@ def test_a_log_handler_can_write_to_the_store(store):
 
 
 def test_the_store_does_not_wait_for_a_busy_handler(store, monkeypatch):
-    monkeypatch.setattr(_logs, "RECORDS_MAX", 3)
+    monkeypatch.setattr(logs, "RECORDS_MAX", 3)
     messages, ended = [], threading.Event()
 
     def emit(record):

@@ -20,6 +20,11 @@ ADDITIONS = [
     Addition("protocol.NodeStatus.level", 11, "An older node ignores it, and its default is that node's."),
     Addition("protocol.Startup.stored_level", 11, "An older node can only have stored the default level."),
     Addition("protocol.Vitals.differences", 11, "It is only reported."),
+    Addition(
+        "protocol:tuple[PinId,float,list[tuple[ProcessId,PinHolding]]]",
+        11,
+        "It answers a question for an exported snapshot, which only new servers ask.",
+    ),
     Addition("routing.ConfigRequest.after", 11, "Only new clients set it, and they need level 11."),
     Addition("routing.ConfigRequest.known", 11, "Only new clients set it, and they need level 11."),
     Addition("routing.ConfigState.base", 11, "It is set only in the reply to a request that names one."),

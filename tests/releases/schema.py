@@ -108,8 +108,8 @@ class _Lines:
     @staticmethod
     def _name_of(cls):
         package, *rest = cls.__module__.removeprefix("crescando.").split(".")
-        # These modules repeat names of their subpackage.
-        prefix = rest[-1] if rest[-1:] in (["format"], ["handshake"]) else package
+        # These modules repeat names of their subpackage, or were outside it in the previous release.
+        prefix = rest[-1] if rest[-1:] in (["format"], ["handshake"], ["segment_format"]) else package
         return f"{prefix}.{cls.__qualname__}"
 
     def _field(self, field, owner):

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from crescando.common.scopes import common, covers, cut
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
 from crescando.engine.statement.shape import (
@@ -46,7 +47,6 @@ from crescando.routing.rubberband import (
     encode_message,
 )
 from crescando.routing.rubberband.planner import make_plan
-from crescando.scopes import common, covers, cut
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId, Scope, position
 from tests.roles.stage import ScriptedMulticast

@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import (
@@ -33,6 +32,7 @@ from crescando.client.futures.waiting import (
     wait,
 )
 from crescando.client.locks.table import LockTable
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
     LOCKED,

@@ -21,8 +21,6 @@ from typing import Literal, Self, TypeVar, get_args
 
 import msgspec
 
-from crescando._arguments import former_arguments
-from crescando._threads import Future
 from crescando.catalog.jobs import Fingerprint
 from crescando.catalog.load_rules import LOAD_LOCKED
 from crescando.client.bulk.chunks import padded
@@ -55,6 +53,8 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, result_steps
+from crescando.common.arguments import former_arguments
+from crescando.common.threads import Future
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
 from crescando.engine.statement.load_steps import PARTITION_MAX, LoadCount

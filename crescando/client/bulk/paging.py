@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
-from crescando._threads import Future
 from crescando.client.bulk.part_reader import keep_alive, response_of
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, bind_read
 from crescando.client.bulk.replace_steps import within
@@ -21,6 +20,7 @@ from crescando.client.data.paged import PagedBlock
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Column, encode_parameters
 from crescando.errors import SnapshotExpiredError
 from crescando.expressions.expression import Expr

@@ -14,12 +14,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, completion_steps, wait
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.engine import guard
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.read_failures import failed_at

@@ -14,10 +14,6 @@ from typing import TYPE_CHECKING, Self, TypeVar
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from crescando._arguments import former_arguments
-from crescando._clock import time
-from crescando._signals import ends_work
-from crescando._threads import Future
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import (
     REPLICA_TIMEOUT_S,
@@ -31,6 +27,10 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import Deadline, checked_timeout, result_steps, wait
+from crescando.common.arguments import former_arguments
+from crescando.common.clock import time
+from crescando.common.signals import ends_work
+from crescando.common.threads import Future
 from crescando.engine.statement.ranges import intersect
 from crescando.engine.statement.shape import Shape, decode_parameters, encode_parameters
 from crescando.errors import (

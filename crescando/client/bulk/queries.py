@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn, cast
 
-from crescando._threads import Future
 from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
+from crescando.common.threads import Future
 from crescando.engine.table_profiles import TableProfile
 from crescando.errors import StatementError
 from crescando.protocol.requests import Request

@@ -16,11 +16,11 @@ from typing import Literal
 
 import numpy as np
 
-from crescando._logs import get_logger
 from crescando.catalog.jobs import Fingerprint, JobWrite, difference, is_recorded
 from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.data.intake import TypedRows
+from crescando.common.logs import get_logger
 from crescando.engine.kernels.strings import mix
 from crescando.engine.row_hashes import hash_columns
 from crescando.errors import JobConflictError, JobDifference, job_label

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from crescando._dates import dt
 from crescando.client.data.column_rows import ColumnRows
+from crescando.common.dates import dt
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.python_values import python_values

@@ -10,11 +10,11 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from crescando._threads import Future, in_one_step
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future, in_one_step
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, StatementError
 from crescando.protocol.pins import CLOSED, PinReplicas

@@ -20,8 +20,6 @@ from functools import partial
 from itertools import pairwise
 from typing import Self
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.client.bulk.part_reader import RETRY_S, PartReader, empty_answer, keep_alive
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
@@ -30,6 +28,9 @@ from crescando.client.data.spool import Spool
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Deadline
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.clock import time
+from crescando.common.scopes import covers, merged
+from crescando.common.threads import Future
 from crescando.engine import guard
 from crescando.engine.statement.ranges import intersect
 from crescando.engine.statement.shape import JoinShape
@@ -46,7 +47,6 @@ from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas
 from crescando.protocol.requests import Request
-from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
 PAUSE_S = 2.0

@@ -10,7 +10,6 @@ from typing import Self
 
 import numpy as np
 
-from crescando._arguments import former_arguments
 from crescando.catalog.hidden import intended_name
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.defaults import completed_rows, supplied_by
@@ -31,6 +30,7 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.execution.partitioners import require_unstored
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
+from crescando.common.arguments import former_arguments
 from crescando.engine.statement.load_steps import ATTEMPT_MAX
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape

@@ -38,7 +38,7 @@ SLICES_MAX = 4_096
 """A read that exceeds the size limit of a result is split by hash, into at most this many."""
 
 _SEED = 0
-"""That of the hashes that only divide or preselect rows, where a collision does no harm."""
+"""The seed for hashes that only divide or preselect rows. It can be fixed, since a collision does no harm."""
 
 Consumer = Callable[[Sequence[Column]], None]
 

@@ -8,8 +8,8 @@ from typing import get_args, get_origin
 
 import numpy as np
 
-from crescando._dates import dt
 from crescando.client.data.inference import infer_type
+from crescando.common.dates import dt
 from crescando.datatypes.arrays import array_type
 from crescando.datatypes.registry import BY_CLASS
 from crescando.datatypes.vardecimal import VARDECIMAL

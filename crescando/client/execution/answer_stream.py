@@ -9,14 +9,14 @@ from typing import Any, NoReturn, Self
 
 from msgspec.structs import replace
 
-from crescando._signals import ends_work
-from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_reader import batch_reader
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.signals import ends_work
+from crescando.common.threads import Future
 from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadLostError, StatementError
 

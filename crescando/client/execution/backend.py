@@ -6,7 +6,6 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from crescando._threads import Future
 from crescando.catalog.jobs import JobWrite
 from crescando.catalog.names import Namespace
 from crescando.client.execution.direct import DirectScan, Reads
@@ -15,6 +14,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.pins import PinCommand, PinReplicas, PinResponse

@@ -9,7 +9,6 @@ from functools import lru_cache
 import numpy as np
 from msgspec.structs import replace
 
-from crescando._dates import dt
 from crescando.catalog.sequences import (
     check_options,
     check_within,
@@ -25,6 +24,7 @@ from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.sequences import next_values
 from crescando.client.futures.waiting import Steps
+from crescando.common.dates import dt
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column

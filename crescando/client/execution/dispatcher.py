@@ -27,11 +27,6 @@ from itertools import repeat
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
-from crescando._clock import time
-from crescando._forks import MARK, process_mark
-from crescando._signals import refuse_reentry
-from crescando._slices import yielding_slices
-from crescando._threads import Future, in_one_step
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
@@ -49,6 +44,11 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.client.locks.requester import LockSettings as LockSettings
+from crescando.common.clock import time
+from crescando.common.forks import MARK, process_mark
+from crescando.common.signals import refuse_reentry
+from crescando.common.slices import yielding_slices
+from crescando.common.threads import Future, in_one_step
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (

@@ -14,9 +14,6 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from crescando._arguments import former_arguments
-from crescando._signals import ends_work, refuse_reentry
-from crescando._threads import Future
 from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
@@ -32,6 +29,9 @@ from crescando.client.futures.waiting import (
     wait,
     wait_async,
 )
+from crescando.common.arguments import former_arguments
+from crescando.common.signals import ends_work, refuse_reentry
+from crescando.common.threads import Future
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Returned
 from crescando.errors import (

@@ -19,7 +19,6 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from crescando._threads import cannot_wait
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.defaults import (
     check_not_supplied,
@@ -32,6 +31,7 @@ from crescando.client.execution.generated import nulls, with_generated_rows
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import wait
+from crescando.common.threads import cannot_wait
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.precisions import with_precision
 from crescando.engine.statement.partition import (

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.engine.statement.relations import Relation, on_table
 from crescando.engine.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
 from crescando.protocol.requests import Request

@@ -11,11 +11,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from crescando._threads import Future
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Kind, MergeShape, encode_parameters
 from crescando.errors import MEMORY_FULL, ClosedError, MemoryFullError, QueryMemoryError
 from crescando.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from crescando._threads import Future
 from crescando.catalog.sequences import Sequence, find_sequence
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future
 from crescando.errors import RefusedError, StatementError
 from crescando.protocol.requests import SchemaChanged
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from crescando._threads import Future
 from crescando.catalog.names import Namespace
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, RefusedError, is_contention
 
 _RETRY_S = 1.0

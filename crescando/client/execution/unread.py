@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from crescando._logs import get_logger
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.futures.waiting import wait
+from crescando.common.logs import get_logger
 from crescando.errors import ClosedError
 from crescando.protocol.requests import WriteOutcome
 

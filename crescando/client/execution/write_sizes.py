@@ -14,7 +14,10 @@ estimates would cost far more than their shared scan.
 """
 
 SAMPLED_MAX = 4
-"""Beyond this many, storage tests the sample. A caller that did so would be too slow to fill its pipeline."""
+"""With more undecided writes than this, storage estimates their sizes instead of the client.
+
+A caller that tested each write against the table's sample would be too slow to fill its pipeline.
+"""
 
 
 def may_be_large(long_tables: Mapping[int, TableProfile], write: Request) -> bool:

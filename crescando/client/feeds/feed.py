@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
-from crescando._arguments import former_arguments
-from crescando._signals import ends_work, refuse_reentry
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.feeds.subscription import ChangeBatch, Subscription
 from crescando.client.feeds.tap import Tap
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
+from crescando.common.arguments import former_arguments
+from crescando.common.signals import ends_work, refuse_reentry
 from crescando.errors import DeadlineError, StatementError
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema

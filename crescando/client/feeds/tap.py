@@ -12,8 +12,6 @@ from functools import partial
 
 import numpy as np
 
-from crescando._clock import time
-from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer
 from crescando.client.feeds.matching import SubscriptionGroup, TableChanges
@@ -21,6 +19,8 @@ from crescando.client.feeds.subscription import Subscription
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.clock import time
+from crescando.common.threads import new_mutex
 from crescando.engine.changes import Events
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (

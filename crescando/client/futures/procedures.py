@@ -17,11 +17,11 @@ from functools import partial, wraps
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from crescando._logs import flush_logs
-from crescando._signals import refuse_blocking, refuse_reentry
-from crescando._threads import Future, is_main_thread, this_thread
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.logs import flush_logs
+from crescando.common.signals import refuse_blocking, refuse_reentry
+from crescando.common.threads import Future, is_main_thread, this_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from crescando._threads import Future, new_mutex
+from crescando.common.threads import Future, new_mutex
 from crescando.engine.guard import GUARD, unguarded
 
 T = TypeVar("T")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import islice
 
-from crescando._threads import new_mutex
 from crescando.client.futures.promise import Promise
+from crescando.common.threads import new_mutex
 
 
 class Turnstile:

@@ -10,12 +10,12 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from threading import TIMEOUT_MAX, Lock
 from typing import Any, Generic, TypeVar
 
-from crescando._clock import time
-from crescando._signals import refuse_reentry
-from crescando._threads import Future, refuse_wait
 from crescando.client.futures import procedures
 from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Promise, Waitable
+from crescando.common.clock import time
+from crescando.common.signals import refuse_reentry
+from crescando.common.threads import Future, refuse_wait
 from crescando.errors import DeadlineError, StatementError
 
 T = TypeVar("T")

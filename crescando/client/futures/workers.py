@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from crescando._clock import time
-from crescando._threads import Future, in_one_step, new_mutex
+from crescando.common.clock import time
+from crescando.common.threads import Future, in_one_step, new_mutex
 
 # Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
 with suppress(RuntimeError):

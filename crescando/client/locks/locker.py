@@ -20,12 +20,12 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from crescando._clock import time
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.requester import ROLLED_BACK, LockSettings, Requester
 from crescando.client.locks.state import LockedRow
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.locking.queues import (

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass
 
-from crescando._clock import time
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import locks_of_others
 from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
 from crescando.engine import guard
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.delegate import Trial

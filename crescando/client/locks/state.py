@@ -10,10 +10,10 @@ from weakref import WeakSet
 
 from msgspec import Struct
 
-from crescando._clock import time
-from crescando._threads import Future, is_main_thread, new_mutex
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.clock import time
+from crescando.common.threads import Future, is_main_thread, new_mutex
 from crescando.errors import ConflictError
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.messages import Granted

@@ -16,9 +16,6 @@ from functools import partial
 from itertools import chain
 from typing import Any, cast
 
-from crescando._clock import time
-from crescando._signals import has_interrupted
-from crescando._threads import Future
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.deadlocks import RUNNING, deadlock
@@ -27,6 +24,9 @@ from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
 from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
+from crescando.common.clock import time
+from crescando.common.signals import has_interrupted
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, ConflictError, LockNotAvailableError
 from crescando.locking.delegate import Events, Trial
 from crescando.locking.messages import (

@@ -11,9 +11,9 @@ import math
 import random
 from dataclasses import dataclass, field
 
+from crescando.common.timers import recovery_s
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.multipaxos.detector import FailureDetector
-from crescando.timers import recovery_s
 from crescando.types import ProcessId
 
 

@@ -19,6 +19,7 @@ from __future__ import annotations
 import random
 from typing import Any, TypeVar
 
+from crescando.common.timers import CheckTimer
 from crescando.consensus.base import EPOCH_SHIFT, Ballot, BroadcastOutput
 from crescando.consensus.membership import Change
 from crescando.consensus.multipaxos.follower import Follower
@@ -47,7 +48,6 @@ from crescando.consensus.multipaxos.tenure import Tenure
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.process import earliest
-from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 V = TypeVar("V")

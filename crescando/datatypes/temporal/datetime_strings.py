@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import datetimes
 from crescando.datatypes.registry import POSTGRES, STORED_AS, DataError
 from crescando.datatypes.temporal.units import (

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import zip_longest
 from string import punctuation, whitespace
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.datetimes import microseconds
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.patterns import DIGITS, FRACTIONS, WORDS, Part, parts_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.registry import DataError
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-import crescando.segment_format as stored
+import crescando.common.segment_format as stored
 from crescando.engine.columns.buffers import (
     U8,
     IncomingBuffer,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.engine.expressions import datetimes
 from crescando.engine.expressions.arithmetic import subtract
 from crescando.engine.expressions.datetimes import DAY_US

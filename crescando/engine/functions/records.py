@@ -9,7 +9,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import bytea, vardecimal
 from crescando.datatypes.registry import DataError
 from crescando.engine.functions import record_vectors

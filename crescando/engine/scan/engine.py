@@ -22,6 +22,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando._moved import OldEngineMethods
+from crescando.common.segment_format import Layout
 from crescando.engine import kernels
 from crescando.engine.base import (
     Cancelled,
@@ -114,7 +115,6 @@ from crescando.engine.validate import StaleShape, validate_fork, validate_parame
 from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
-from crescando.segment_format import Layout
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from typing import Protocol
 
 import numpy as np
 
+from crescando.common.scopes import covers, cut
 from crescando.engine.base import BucketSums, Engine, StaleBuckets
 from crescando.engine.scan.bulk.range_snapshot import CHUNK_ROWS, VisibleRowsSnapshot
 from crescando.engine.storage.row_hasher import RowHasher
 from crescando.engine.storage.table import ScanTable
-from crescando.scopes import covers, cut
 from crescando.types import FULL_RING, Scope
 
 BUCKET_ROWS = 32

@@ -10,7 +10,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-import crescando.segment_format as stored
+import crescando.common.segment_format as stored
 from crescando.engine.columns.buffers import IncomingBuffer, MalformedRowsError, OutgoingBuffers, require
 from crescando.engine.columns.dictionary import Heap, code_dtype
 from crescando.engine.columns.dtypes import PHYSICAL

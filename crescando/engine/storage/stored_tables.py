@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-import crescando.segment_format as stored
+import crescando.common.segment_format as stored
 from crescando.engine.base import StoredTable
 from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffers, bitmap_bytes, require
 from crescando.engine.columns.dictionary import Lineage

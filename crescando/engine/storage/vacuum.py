@@ -17,7 +17,11 @@ STORED_WASTE = 1 / 4
 """The unused part of a dictionary that `trim_strings` tolerates."""
 
 REWRITTEN_ROWS = 1 << 16
-"""A smaller segment is always rewritten, since its encoding may derive from a value of before a restart."""
+"""A smaller segment is always rewritten.
+
+Its encoding, such as the base of its offsets, may still reveal a value that was overwritten before the store
+was opened, and the segment has no record of that change.
+"""
 
 
 def vacuum_steps(table: ScanTable) -> Iterator[None]:

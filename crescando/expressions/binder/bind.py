@@ -23,8 +23,8 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando._dates import dt
 from crescando.catalog.sources import require_current
+from crescando.common.dates import dt
 from crescando.datatypes.precisions import ROUNDING
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.columns.scaled import UNITS_MAX

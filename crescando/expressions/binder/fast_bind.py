@@ -18,7 +18,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import TYPES
 from crescando.datatypes.datetimes import days, microseconds
 from crescando.expressions.binder.spelled import only_spelling

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando._slices import yielding_slices
+from crescando.common.slices import yielding_slices
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.row_keys import identifying_key

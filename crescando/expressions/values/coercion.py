@@ -12,7 +12,7 @@ import re
 from decimal import Decimal
 from typing import Any
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.functions import TEMPORAL

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from typing import Any
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import ClosedError, SpecError
 from crescando.transport.addresses import PORT_MAX
 from crescando.transport.causes import error_message

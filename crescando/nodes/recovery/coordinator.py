@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from crescando.common.scopes import merged, subtract
 from crescando.composition.assembly import Assembly
 from crescando.durability.catalog import state_of
 from crescando.durability.findings import parts_of, replica_of
@@ -30,7 +31,6 @@ from crescando.protocol.findings import Findings
 from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
-from crescando.scopes import merged, subtract
 from crescando.transport.credentials import FileCredentials
 from crescando.types import FULL_RING, KeyRange
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import ReadableDisk
 from crescando.durability.findings import findings_of

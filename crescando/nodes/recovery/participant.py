@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability.catalog import directory_of, state_of
 from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.format import State

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import UnwritableError
 from crescando.durability.former_files import FormerFiles

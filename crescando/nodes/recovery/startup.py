@@ -13,7 +13,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.composition.memory_budget import default_bytes
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import UnwritableError

@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Set
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.composition.hosting import HostedProcess
 from crescando.nodes.discovery import NodeClient
 from crescando.protocol.discovery import NodeState, node_of

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for

@@ -25,8 +25,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando._logs import get_logger
-from crescando.cgroups import usable_cores
+from crescando.common.cgroups import usable_cores
+from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
 from crescando.durability.directory import DataDirectory, locked

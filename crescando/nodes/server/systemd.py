@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 
 _log = get_logger(__name__)
 

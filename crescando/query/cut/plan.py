@@ -8,11 +8,11 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.template import PLANS_MAX, Params
 from crescando.protocol.requests import ReadOutcome

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from crescando._clock import time
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
+from crescando.common.clock import time
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.query.cut.batches import BoundRead, read_batch
 from crescando.query.cut.parts import Parts

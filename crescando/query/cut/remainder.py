@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
 
-from crescando._clock import perf_counter
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
+from crescando.common.clock import perf_counter
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.expressions.values import empty, to_column

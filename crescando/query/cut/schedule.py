@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from crescando._clock import time
 from crescando.client.data.answer import Answer
+from crescando.common.clock import time
 from crescando.query.cut.batches import read_batch
 from crescando.query.cut.estimates import Estimate, Estimator
 from crescando.query.cut.parts import Parts

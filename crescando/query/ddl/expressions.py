@@ -8,10 +8,10 @@ from __future__ import annotations
 import re
 from decimal import Decimal
 
-from crescando._dates import dt
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.client.execution.dispatcher import Catalog
+from crescando.common.dates import dt
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.expressions.expression import ColumnName, Identifier, resolve

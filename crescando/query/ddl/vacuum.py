@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from crescando._clock import time
-from crescando._logs import get_logger
-from crescando._threads import Future
 from crescando.client.futures.waiting import block_all
+from crescando.common.clock import time
+from crescando.common.logs import get_logger
+from crescando.common.threads import Future
 from crescando.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.query.execute.running import StatementRun
 from crescando.sql.tree import Node

@@ -6,12 +6,12 @@ from asyncio import _get_running_loop
 from functools import partial
 from typing import Any
 
-from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.client.execution.local_rows import LocalGroups
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.threads import Future
 from crescando.engine.budget import INLINE
 from crescando.errors import ReadCancelledError
 from crescando.memory.guard import ClientGuard

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from crescando._logs import get_logger
-from crescando._signals import ends_work
-from crescando._threads import Future
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.logs import get_logger
+from crescando.common.signals import ends_work
+from crescando.common.threads import Future
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.schema import TableSchema
 from crescando.transactions.locks.table_locks import TableLocks

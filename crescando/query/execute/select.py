@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING, Any, Self, cast
 import numpy as np
 from msgspec import structs
 
-from crescando._clock import perf_counter
-from crescando._threads import Future
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
@@ -24,6 +22,8 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle, StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
+from crescando.common.clock import perf_counter
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Column, Kind, Shape, with_options
 from crescando.errors import TableChangedError
 from crescando.expressions.binder.template import PLANS_MAX, AggregateCall, Params, Template

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future
 from crescando.errors import (
     PostgresError,
     PredicateError,

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import BY_CLASS
 from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
 from crescando.datatypes.documents import Document

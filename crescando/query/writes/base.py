@@ -9,13 +9,13 @@ from typing import Any, Self
 
 import msgspec
 
-from crescando._clock import time
 from crescando.client.data.answer import Answer
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.common.clock import time
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     StatementError,

@@ -14,11 +14,11 @@ from typing import Any, NamedTuple, NoReturn
 import numpy as np
 from msgspec.structs import replace
 
-from crescando._logs import get_logger
 from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
+from crescando.common.logs import get_logger
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
 from crescando.errors import ReadFailedError, TableChangedError

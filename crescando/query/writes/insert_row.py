@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from crescando._dates import dt
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
+from crescando.common.dates import dt
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.scalar.terms import prepare_term

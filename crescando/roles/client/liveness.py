@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Literal
 
+from crescando.common.timers import CheckTimer
 from crescando.errors import NoQuorumError
 from crescando.protocol.messages import Ping
-from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from crescando.common.scopes import subtract
 from crescando.process import earliest
 from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.roles.client.queue import RequestQueue
@@ -18,7 +19,6 @@ from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
 from crescando.roles.limits import ClientLimits
-from crescando.scopes import subtract
 from crescando.types import KeyRange, ProcessId
 
 ACK_STEP = 256

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from crescando.common.scopes import common
 from crescando.engine.join_plan import columns_in
 from crescando.engine.statement.relations import Relation, Stored, split_id
 from crescando.engine.statement.shape import JoinShape, Kind, Shape
@@ -26,7 +27,6 @@ from crescando.protocol.requests import Request
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
 from crescando.routing import control
 from crescando.schema import TableSchema
-from crescando.scopes import common
 from crescando.types import FULL_RING, KeyRange, Scope
 
 KEYS_MAX, INTERVALS_MAX = 1 << 16, 256

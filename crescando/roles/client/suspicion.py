@@ -18,7 +18,7 @@ from collections.abc import Collection, Hashable
 from math import inf
 from statistics import median_low
 
-from crescando.timers import CheckTimer
+from crescando.common.timers import CheckTimer
 from crescando.types import ProcessId
 
 POLL_S, POLL_S_MAX = 0.02, 0.25

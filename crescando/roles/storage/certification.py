@@ -24,6 +24,7 @@ from itertools import starmap
 from operator import gt
 from typing import Any
 
+from crescando.common.scopes import common, covers, merged
 from crescando.engine.base import Failed, Results
 from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operation, Parameter, Shape, is_fork
 from crescando.engine.validate import validate_fork, validate_merge
@@ -41,7 +42,6 @@ from crescando.routing.control import CommitVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
-from crescando.scopes import common, covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 UNCHECKED = (

@@ -18,11 +18,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from crescando.common.scopes import common, subtract
 from crescando.engine.changes import Events
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.distinct import factorise
 from crescando.schema import TableSchema
-from crescando.scopes import common, subtract
 from crescando.types import FULL_RING, KeyRange, Scope
 
 CHUNK_BYTES, SMALL_CHUNKS = 1 << 16, 32

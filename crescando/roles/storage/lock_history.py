@@ -14,9 +14,9 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
+from crescando.common.scopes import common, subtract
 from crescando.protocol.commits import HeldLock, conflicting_stamps
 from crescando.roles.storage.validation import PendingCommit
-from crescando.scopes import common, subtract
 from crescando.types import NO_POSITION, ProcessId, Scope
 
 GENERATION_MAX = 1 << 15

@@ -22,8 +22,8 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from crescando.common.timers import CheckTimer, recovery_s
 from crescando.routing.store import ReplicaSet
-from crescando.timers import CheckTimer, recovery_s
 from crescando.types import ProcessId
 
 RECONNECT_S = 3.0

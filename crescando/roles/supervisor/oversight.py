@@ -15,13 +15,13 @@ from math import inf
 
 import msgspec
 
+from crescando.common.timers import CheckTimer
 from crescando.roles.supervisor.detector import SuperTiming
 from crescando.roles.supervisor.pace import WINDOW_S, Pace
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.control import Compare, Complain, Slowness
 from crescando.routing.probation import Probations
 from crescando.routing.store import StoreConfig
-from crescando.timers import CheckTimer
 from crescando.types import ProcessId
 
 POLLS_PER_PING = 3

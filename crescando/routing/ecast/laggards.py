@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
+from crescando.common.timers import CheckTimer, recovery_s
 from crescando.routing.ecast.stability import SendWindow
-from crescando.timers import CheckTimer, recovery_s
 from crescando.types import ProcessId
 
 CONNECT_S = 2.0

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 
-from crescando.timers import recovery_s
+from crescando.common.timers import recovery_s
 
 
 class LeaderPresence:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crescando import scopes
+from crescando.common import scopes
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import plan_change

@@ -23,6 +23,7 @@ from typing import Self
 import msgspec
 import numpy as np
 
+from crescando.common.scopes import common
 from crescando.errors import RemoteProtocolError, SpecError
 from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
 from crescando.registry import Plugin, select
@@ -89,7 +90,6 @@ from crescando.routing.rubberband.transfers import RangeTransfer, borders, trans
 from crescando.routing.rubberband.zones import initial_ring, violation
 from crescando.routing.store import Founding, ReplicaSet
 from crescando.schema import TableSchema
-from crescando.scopes import common
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from itertools import accumulate, islice, pairwise
 from typing import NamedTuple
 
+from crescando.common.scopes import common
 from crescando.errors import SpecError
 from crescando.routing.rubberband.keyspace import Expand, Rebalance, Transformation, transformed
 from crescando.routing.rubberband.ring import Ring
-from crescando.scopes import common
 from crescando.types import (
     FULL_RING,
     REFERENCE_POSITION,

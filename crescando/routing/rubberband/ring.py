@@ -24,8 +24,8 @@ from dataclasses import dataclass, field
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.scopes import subtract
 from crescando.errors import SpecError
-from crescando.scopes import subtract
 from crescando.types import FULL_RING, REFERENCE_POSITION, REFERENCE_RANGE, RING_MAX, KeyRange, ProcessId
 
 U64 = NDArray[np.uint64]

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from crescando.common.scopes import merged, subtract
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.ring import Ring
-from crescando.scopes import merged, subtract
 from crescando.types import ProcessId, Scope
 
 

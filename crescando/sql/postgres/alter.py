@@ -18,8 +18,8 @@ from crescando.sql.postgres.defaults import default_of, parse_stored, written_de
 from crescando.sql.postgres.deparse import constants
 from crescando.sql.postgres.elements import bind_element, bound_default, row_expression, stored
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.scope import Scope, position_of
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.type_ddl import require_no_type
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, cast, converted, resolved

@@ -18,7 +18,6 @@ from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import cast_node, unsupported
 from crescando.sql.postgres.meanings import is_record, source_type
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.reader import column_type_of, declared_of
 from crescando.sql.postgres.scope import (
     columns_of,
@@ -31,6 +30,7 @@ from crescando.sql.postgres.scope import (
 from crescando.sql.postgres.sequences import bind_sequence_names
 from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.stages import with_copies_marked
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
 from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
 from crescando.sql.postgres.user_types import column_of

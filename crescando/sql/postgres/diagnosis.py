@@ -13,9 +13,9 @@ from typing import NamedTuple
 from crescando.engine.functions.registry import NAMES
 from crescando.errors import PostgresError, ReadFailedError, RowsRejectedError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.oids import type_name
 from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import Value, rendered

@@ -6,8 +6,8 @@ from crescando.sql.postgres.defaults import default_of
 from crescando.sql.postgres.deparse import recorded
 from crescando.sql.postgres.families import datetimes
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.scope import Scope, position_of
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import assigned, resolved, scalar
 from crescando.sql.printer import printed

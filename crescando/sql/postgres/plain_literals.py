@@ -12,7 +12,7 @@ from datetime import UTC, timedelta
 from decimal import Decimal
 from functools import partial
 
-from crescando._dates import dt
+from crescando.common.dates import dt
 from crescando.datatypes import uuids
 from crescando.datatypes.datetimes import EPOCH, microseconds
 from crescando.datatypes.temporal.datetime_strings import ISO

@@ -23,10 +23,10 @@ from crescando.sql.postgres import locales
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
 from crescando.sql.postgres.source_settings import types_within
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
 from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.types import TEXT

@@ -13,7 +13,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres.elements import bind_element, bound_default
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.merges import StatementBinder
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import SPELLINGS, type_of
 from crescando.sql.postgres.values import Value
 from crescando.sql.tree import Node

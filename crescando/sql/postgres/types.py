@@ -132,7 +132,8 @@ class Type(NamedTuple):
         """Describe a result column of this type."""
         if self.fields is not None:  # The binary format of a record is not supported.
             return Type("text", is_array=self.is_array).field(name, origin)
-        modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
+        is_numeric = self.name == "numeric"
+        modifier = oids.numeric_typmod(self.length, self.scale) if is_numeric else self.length + oids.HEADER
         modifier = self.length - 1 if self.name in WITH_PRECISION else modifier
         size = -1 if self.is_array else _FACTS[self.name].size
         return ResultField(name, self.oid, modifier if self.length else -1, size, origin)

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 from unittest.mock import patch
 
-from crescando import _clock
 from crescando.client.futures import waiting
+from crescando.common.clock import time as store_time
 from crescando.testing.harness import blocking
 from crescando.testing.harness.imports import import_all
 from crescando.transport.simulated import VirtualTime
@@ -108,7 +108,7 @@ def client_clock(clock: VirtualTime) -> Iterator[None]:
     )
     replaced = (
         ("time", time, virtual),
-        ("time", _clock.time, virtual),
+        ("time", store_time, virtual),
         ("block", waiting.block, blocking.block),
     )
     with ExitStack() as patches:

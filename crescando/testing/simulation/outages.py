@@ -12,13 +12,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import combinations
 
+from crescando.common.scopes import common
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.roles.drain import POLL_S, Drainer
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.scopes import common
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.judge import ConfigJudge

@@ -12,11 +12,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from crescando._threads import Future
 from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
@@ -25,7 +25,7 @@ from crescando.errors import DiskError
 from crescando.process import ProcessCore
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.core import Client
-from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.single_run import SingleRunClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.pump import Pump
 from crescando.session.store import Session
@@ -90,10 +90,12 @@ class SimulatedBackend(ReconnectingBackend):
             return max(point for point in self.reported.values() if point[1] == batch.position)
         return self._leases[batch.token.split(":")[1]], batch.position
 
-    def _new_core(self) -> FencedClient:
+    def _new_core(self) -> SingleRunClient:
         world = self.world
         me = ProcessId("client", self.name, len(world.clients) + 1)
-        return make_client(FencedClient, me, world.newest(), world.assembly.names.routers, world.spec.client)
+        return make_client(
+            SingleRunClient, me, world.newest(), world.assembly.names.routers, world.spec.client
+        )
 
     def _find_cluster(self) -> asyncio.Future[StoreConfig | None]:
         found = self.loop.create_future()
@@ -206,7 +208,7 @@ class SessionCluster(ElasticCluster):
         super().after_stop(node)
 
     def configure(self, script: ClientScript, message: Any) -> int | None:
-        return super().configure(script, message) if cast("FencedClient", script.core).is_joined else None
+        return super().configure(script, message) if cast("SingleRunClient", script.core).is_joined else None
 
     def crash(self, victim: ProcessId, kind: str) -> None:
         super().crash(victim, kind)

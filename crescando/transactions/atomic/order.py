@@ -24,7 +24,6 @@ from functools import partial
 from itertools import accumulate, chain, islice, takewhile
 from typing import Any, cast
 
-from crescando._threads import Future, new_mutex
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
@@ -34,6 +33,7 @@ from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
+from crescando.common.threads import Future, new_mutex
 from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged

@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from msgspec.structs import replace
 
-from crescando._clock import time
-from crescando._threads import Future
 from crescando.catalog.constraints import Check, Unique
 from crescando.client.execution.batches import (
     BatchSource,
@@ -41,6 +39,8 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
 from crescando.client.locks.deadlocks import LastingDeadlockError
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (

@@ -20,6 +20,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.fence_holders import are_unwritten, await_statement
 from crescando.client.locks.locker import Locker
+from crescando.common.scopes import merged
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -42,7 +43,6 @@ from crescando.protocol.commits import (
 )
 from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
-from crescando.scopes import merged
 from crescando.transactions.buffer.layout import FEW
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.buffer.reads import TRIES, RecordedRead, digest_of

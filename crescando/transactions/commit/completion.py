@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from crescando._threads import Future
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.threads import Future
 from crescando.errors import (
     ConflictError,
     ReadCancelledError,

@@ -3,6 +3,14 @@
 A fork differs from its table exactly in the rows that its transaction has written. A commit proves that its
 own rows, and the keys that it has looked up, are equal in both. It then has the same effect on both, and
 writes both.
+
+For example, transaction T has forked a table and updated row 1, and another session commits an update::
+
+                 table          T's fork       the commit
+    row 1        stock = 5      stock = 0      differs: it waits for T, or has a conflict
+    row 2        stock = 8      stock = 8      equal: it sets stock = 7 in both
+
+When T commits, the fork replaces the table, and so keeps the other session's update of row 2.
 """
 
 from __future__ import annotations
@@ -16,6 +24,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
+from crescando.common.scopes import merged
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
@@ -23,7 +32,6 @@ from crescando.errors import ConflictError, ReadFailedError
 from crescando.protocol.commits import decode_certificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
 from crescando.schema import DataType, TableSchema
-from crescando.scopes import merged
 from crescando.transactions.buffer.layout import TableLayout, layout_of
 from crescando.transactions.buffer.reads import ReadSet, digest_of
 from crescando.transactions.commit.fences import fence_guards, written_keys

@@ -16,14 +16,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from crescando._clock import time
-from crescando._threads import new_mutex
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
+from crescando.common.threads import new_mutex
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.errors import (
     ClosedError,

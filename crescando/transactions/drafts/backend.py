@@ -8,11 +8,11 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
+from crescando.common.threads import Future
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import LoadEnd, Request
 from crescando.schema import TableSchema

@@ -19,7 +19,6 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
@@ -29,6 +28,7 @@ from crescando.client.execution.locks import Locked, interruptibly, table_of
 from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, completion_steps, result_steps, wait
+from crescando.common.threads import Future
 from crescando.errors import (
     OUTDATED,
     ClosedError,

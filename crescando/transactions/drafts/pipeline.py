@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from crescando._threads import Future
 from crescando.client.futures.pending import Pending
+from crescando.common.threads import Future
 
 Sent = Future[Any] | Pending
 

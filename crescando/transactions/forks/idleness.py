@@ -6,8 +6,8 @@ import weakref
 from contextlib import suppress
 from functools import partial
 
-from crescando._clock import time
-from crescando._threads import Future
+from crescando.common.clock import time
+from crescando.common.threads import Future
 from crescando.errors import ClosedError, ConflictError
 from crescando.protocol.branches import BranchReply, Waiting
 from crescando.transactions.forks.owner import Owner

@@ -8,7 +8,6 @@ from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from crescando._threads import Future
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.alteration.validation import Rows, dangling_values, verify
 from crescando.client.bulk.load_plan import LoadPlan
@@ -19,6 +18,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import with_statement
+from crescando.common.threads import Future
 from crescando.engine.guard import unguarded
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import rows_rejected

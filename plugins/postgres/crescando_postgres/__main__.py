@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando_postgres import hangup
 
 # isort: split

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando_postgres import auth, messages
 from crescando_postgres.eager import EagerReader, more_input
 from crescando_postgres.endpoint import Endpoint

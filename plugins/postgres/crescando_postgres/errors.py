@@ -7,9 +7,9 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 
 from crescando import errors
-from crescando._logs import get_logger
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
+from crescando.common.logs import get_logger
 from crescando.engine.functions import Cause
 from crescando.locking.queues import Activity
 from crescando.memory.pool import MEMORY_DENIED

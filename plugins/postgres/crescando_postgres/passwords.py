@@ -6,7 +6,7 @@ import codecs
 import os
 from pathlib import Path
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import SpecError
 
 _PASSWORD_BYTES = 1024

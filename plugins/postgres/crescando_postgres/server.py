@@ -11,7 +11,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import SpecError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import crescando
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import ClosedError, CrescandoError
 from crescando.nodes.server.systemd import notify
 from crescando.runtime.interpreter import share_heap

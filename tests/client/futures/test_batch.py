@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando import _slices as stretches
 from crescando.client.futures.pending import Pending
+from crescando.common import slices as stretches
 from crescando.errors import ClosedError, LostError, RefusedError
 from crescando.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
 from crescando.session.store import Session

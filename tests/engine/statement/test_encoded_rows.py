@@ -6,7 +6,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando import segment_format
+from crescando.common import segment_format
 from crescando.engine.columns.buffers import MalformedRowsError
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.runs import RunLengthColumn

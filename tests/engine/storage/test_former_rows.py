@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.common.scopes import cut
 from crescando.engine.row_hashes import hash_columns
 from crescando.engine.scan import former_rows
 from crescando.engine.scan.bulk import range_snapshot
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.former_rows import ScanFormerRows
 from crescando.engine.storage import row_hasher
-from crescando.scopes import cut
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.compiled import using
 from tests.scale import scaled

@@ -8,6 +8,7 @@ from itertools import chain, combinations, product
 
 import pytest
 
+from crescando.common.scopes import merged
 from crescando.errors import SpecError
 from crescando.routing.rubberband.keyspace import (
     Contract,
@@ -22,7 +23,6 @@ from crescando.routing.rubberband.keyspace import (
 )
 from crescando.routing.rubberband.planner import TransferPlan, make_plan, spread_copies
 from crescando.routing.rubberband.ring import Ring, spread_ids
-from crescando.scopes import merged
 from crescando.types import RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import storage
 from tests.scale import quick_cases, scaled

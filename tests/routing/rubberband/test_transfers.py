@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from crescando.common.scopes import common, covers, subtract
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.rubberband import (
@@ -21,7 +22,6 @@ from crescando.routing.rubberband import (
     Transformation,
 )
 from crescando.routing.rubberband.planner import make_plan
-from crescando.scopes import common, covers, subtract
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import CLIENT, config_message, storage
 from tests.scale import quick_cases

@@ -8,6 +8,7 @@ import pytest
 
 from crescando.administration.plans import plan_for
 from crescando.administration.requests import ChangeRequest
+from crescando.common.scopes import merged
 from crescando.errors import PluginError
 from crescando.nodes.server.handover import handover_moves
 from crescando.registry import select
@@ -17,7 +18,6 @@ from crescando.routing.rubberband import Contract, Rebalance, Replace, Rubberban
 from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.healing import RingHealer, obstacle, plan_change
 from crescando.routing.rubberband.placement import RangeSizes
-from crescando.scopes import merged
 from crescando.types import FULL_RING, KeyRange, MessageKind
 from tests.routing.worlds import CLIENT, after, data_message, schema, storage, super_
 

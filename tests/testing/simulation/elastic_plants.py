@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.common.scopes import common, cut, merged, subtract
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.errors import InvariantError
@@ -30,7 +31,6 @@ from crescando.routing.rubberband import config as config_module
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import Reconfigure, decode_message
-from crescando.scopes import common, cut, merged, subtract
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

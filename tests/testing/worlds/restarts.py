@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 
+from crescando.common.scopes import subtract
 from crescando.composition.durable import resume_assembly
 from crescando.durability.directory import DataDirectory, read_marker
 from crescando.durability.manifest import MANIFEST
@@ -21,7 +22,6 @@ from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
 from crescando.routing.moves import Contract, Expand, Replicate, Transformation
 from crescando.routing.rubberband.config import Rubberband
-from crescando.scopes import subtract
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import step_of
 from crescando.testing.checks.judge import ReferenceLog

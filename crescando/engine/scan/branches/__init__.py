@@ -1,4 +1,4 @@
 """Prepare large updates and deletes in short steps, so that their commit only installs arrays.
 
-Reading order: branch, drafts, matching, copies, registry, survey, sample.
+Reading order: branch, revisions, matching, copies, registry, survey, sample.
 """

@@ -7,7 +7,7 @@ the last such rows, and installs the new arrays.
 Invariants:
 
 - A branch is only a cache. With or without it, a write has the same rows, counts and errors.
-- Anything may happen to the table between two steps. Each step first discards the drafts that are void.
+- Anything may happen to the table between two steps. Each step first discards the revisions that are void.
 - New strings enter the table's dictionaries at once. Those keep their codes while a branch is open.
 """
 
@@ -23,7 +23,7 @@ import numpy as np
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.scan.branches.drafts import SegmentDraft
+from crescando.engine.scan.branches.revisions import SegmentRevision
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
@@ -52,7 +52,7 @@ class Branch(ABC):
     columns of `target`, which is `table` unless the write fills a copy.
     """
 
-    draft_type: ClassVar[type[SegmentDraft]] = SegmentDraft
+    revision_type: ClassVar[type[SegmentRevision]] = SegmentRevision
 
     input_strings: ClassVar[int] = 0
     """The strings that a step of `_prepare_input` can add to a dictionary."""
@@ -63,7 +63,7 @@ class Branch(ABC):
     def __init__(self, table: ScanTable, shape: Shape, target: ScanTable, used: frozenset[int]) -> None:
         self.table, self.shape, self._target, self._used = table, shape, target, used
         self._assigned = {each.column: target.types[each.column] for each in shape.assignments}
-        self._drafts: dict[Segment, SegmentDraft] = {}
+        self._revisions: dict[Segment, SegmentRevision] = {}
         self._has_strings = shape.may_grow or any(table.types[each].is_textual for each in self._used)
         self._step_rows = STRING_ROWS_MIN if self._has_strings else SCANNED_ROWS
         self._growth: Iterator[None] | None = None
@@ -74,7 +74,7 @@ class Branch(ABC):
 
     @property
     def _dictionaries(self) -> dict[int, Dictionary]:
-        """Those of the assigned columns. A cleanup can replace them until there is a draft."""
+        """Those of the assigned columns. A cleanup can replace them until there is a revision."""
         return {x: self._target.dictionaries[x] for x in self._assigned if x in self._target.dictionaries}
 
     @property
@@ -85,10 +85,10 @@ class Branch(ABC):
     @property
     def is_begun(self) -> bool:
         """Whether it has computed anything, and so may hold codes."""
-        return bool(self._drafts)
+        return bool(self._revisions)
 
     def close(self) -> None:
-        """Free the drafts, and have the table look for the strings that no row has received."""
+        """Free the revisions, and have the table look for the strings that no row has received."""
         if self.is_open and self.string_bytes:
             self._target.schedule_gc()
         self._release()
@@ -97,18 +97,18 @@ class Branch(ABC):
         if self.is_open:
             self.table.n_branches -= 1
             self.table.request_upkeep()
-        self._discard_drafts()
+        self._discard_revisions()
         self._growth, self.is_open = None, False
 
-    def _discard_drafts(self) -> None:
-        for draft in self._drafts.values():
-            draft.stale.close()
-        self._drafts, self._n_allowed = {}, PASSES_MAX * self.table.n_stored + READY_ROWS
+    def _discard_revisions(self) -> None:
+        for revision in self._revisions.values():
+            revision.stale.close()
+        self._revisions, self._n_allowed = {}, PASSES_MAX * self.table.n_stored + READY_ROWS
 
     @property
     def n_bytes(self) -> int:
-        """The memory of the drafts. Any thread may read it."""
-        return sum(each.n_bytes for each in list(self._drafts.values())) if self.keeps_rows else 0
+        """The memory of the revisions. Any thread may read it."""
+        return sum(each.n_bytes for each in list(self._revisions.values())) if self.keeps_rows else 0
 
     def pace(self, factor: float) -> None:
         """See `engine.preparing.Branch.pace`."""
@@ -119,26 +119,26 @@ class Branch(ABC):
     def measure_only(self) -> None:
         """See `engine.preparing.Branch.measure_only`."""
         self.keeps_rows = False
-        for segment, draft in self._drafts.items():
-            draft.stale.close()
-            self._drafts[segment] = self.draft_type(segment, self._used, self._assigned)
-            self._drafts[segment].n_seen = 0 if draft.stale.has_moved else draft.n_seen
+        for segment, revision in self._revisions.items():
+            revision.stale.close()
+            self._revisions[segment] = self.revision_type(segment, self._used, self._assigned)
+            self._revisions[segment].n_seen = 0 if revision.stale.has_moved else revision.n_seen
 
     @property
     def share_done(self) -> float:
         """The share of the table's rows that it has seen."""
-        return min(sum(each.n_seen for each in self._drafts.values()) / max(self.table.n_stored, 1), 1.0)
+        return min(sum(each.n_seen for each in self._revisions.values()) / max(self.table.n_stored, 1), 1.0)
 
-    def _current_drafts(self) -> list[SegmentDraft]:
-        earlier, current = dict(self._drafts), {}
+    def _current_revisions(self) -> list[SegmentRevision]:
+        earlier, current = dict(self._revisions), {}
         for segment in self.table.all_segments():
             if segment in earlier and not earlier[segment].stale.has_moved:
                 current[segment] = earlier.pop(segment)
             else:
-                current[segment] = self.draft_type(segment, self._used, self._assigned)
-        for draft in earlier.values():
-            draft.stale.close()
-        self._drafts = current
+                current[segment] = self.revision_type(segment, self._used, self._assigned)
+        for revision in earlier.values():
+            revision.stale.close()
+        self._revisions = current
         return list(current.values())
 
     def step(self) -> bool:
@@ -154,19 +154,19 @@ class Branch(ABC):
             return False
         if self._n_allowed <= 0:
             return True
-        drafts = self._current_drafts()
+        revisions = self._current_revisions()
         with np.errstate(all="ignore"):
-            self._extend(drafts)
-            if any(each.n_seen < each.segment.n_rows - self._slack(each) for each in drafts):
+            self._extend(revisions)
+            if any(each.n_seen < each.segment.n_rows - self._slack(each) for each in revisions):
                 self._plan_growth()
                 return False
-            if not self.keeps_rows or sum(each.stale.n_rows for each in drafts) <= READY_ROWS:
+            if not self.keeps_rows or sum(each.stale.n_rows for each in revisions) <= READY_ROWS:
                 return True
-            self._redo(max(drafts, key=lambda each: each.stale.n_rows))
+            self._redo(max(revisions, key=lambda each: each.stale.n_rows))
         return False
 
     def _prepare_dictionaries(self) -> bool:
-        """Take a step before the first draft, or return False if none is needed."""
+        """Take a step before the first revision, or return False if none is needed."""
         # Branches suspend the cleanup of strings, so successive updates would otherwise prevent it.
         if self._target is self.table and self._dictionaries and self.table.advance_upkeep(n_unstarted=1):
             return True
@@ -181,9 +181,9 @@ class Branch(ABC):
         """Take a step that must precede those on the table's rows, or return False if none is needed."""
         return False
 
-    def _slack(self, draft: SegmentDraft) -> int:
+    def _slack(self, revision: SegmentRevision) -> int:
         """Return how many rows of a segment may be left to the commit: only some that arrived meanwhile."""
-        return min(draft.segment.n_rows - draft.n_first, READY_ROWS)
+        return min(revision.segment.n_rows - revision.n_first, READY_ROWS)
 
     def _plan_growth(self) -> None:
         """Enlarge a dictionary in steps of its own before the next rows fill it."""
@@ -196,33 +196,33 @@ class Branch(ABC):
     def _block(self, segment: Segment, start: int, stop: int) -> Block:
         return Block(segment, start, stop, self.table.types, self.table.dictionaries)
 
-    def _extend(self, drafts: list[SegmentDraft]) -> bool:
+    def _extend(self, revisions: list[SegmentRevision]) -> bool:
         """Compute the next rows of one segment per thread, or return False if all rows have been seen."""
-        unseen = [each for each in drafts if each.n_seen < each.segment.n_rows]
+        unseen = [each for each in revisions if each.n_seen < each.segment.n_rows]
         # Rows that keep arriving in one segment must not keep it from the others.
         unseen.sort(key=lambda each: each.n_seen - each.segment.n_rows)
         chosen = unseen[: min(self._workers.width, THREADS_MAX)]
         ends = self._workers.run([partial(self._next_rows, each) for each in chosen])
-        for draft, end in zip(chosen, ends, strict=True):
-            self._n_allowed -= end - draft.n_seen
-            draft.n_seen = end
+        for revision, end in zip(chosen, ends, strict=True):
+            self._n_allowed -= end - revision.n_seen
+            revision.n_seen = end
         return bool(chosen)
 
-    def _next_rows(self, draft: SegmentDraft) -> int:
+    def _next_rows(self, revision: SegmentRevision) -> int:
         with np.errstate(all="ignore"):  # Each thread has its own state.
-            return self._compute_next(draft, min(draft.n_seen + SCANNED_ROWS, draft.segment.n_rows))
+            return self._compute_next(revision, min(revision.n_seen + SCANNED_ROWS, revision.segment.n_rows))
 
-    def _redo(self, draft: SegmentDraft) -> None:
-        if len(rows := draft.take_stale(self._step_rows)):
+    def _redo(self, revision: SegmentRevision) -> None:
+        if len(rows := revision.take_stale(self._step_rows)):
             self._n_allowed -= len(rows)
-            self._compute_again(draft, rows)
+            self._compute_again(revision, rows)
 
     @abstractmethod
-    def _compute_next(self, draft: SegmentDraft, stop: int) -> int:
+    def _compute_next(self, revision: SegmentRevision, stop: int) -> int:
         """Compute unseen rows up to `stop`, but write at most `_step_rows`; return where that has ended."""
 
     @abstractmethod
-    def _compute_again(self, draft: SegmentDraft, rows: I64) -> None:
+    def _compute_again(self, revision: SegmentRevision, rows: I64) -> None:
         """Compute some rows that were stale."""
 
     def _note_strings(self, n_bytes: int, *, is_full: bool) -> None:
@@ -238,13 +238,13 @@ class Branch(ABC):
 
     # At the log position.
 
-    def _catch_up(self) -> list[SegmentDraft]:
+    def _catch_up(self) -> list[SegmentRevision]:
         with np.errstate(all="ignore"):
             while self._prepare_input():
                 pass
-            for draft in (drafts := self._current_drafts()):
-                while draft.stale.n_rows:
-                    self._redo(draft)
-            while self._extend(drafts):
+            for revision in (revisions := self._current_revisions()):
+                while revision.stale.n_rows:
+                    self._redo(revision)
+            while self._extend(revisions):
                 pass
-        return drafts
+        return revisions

@@ -17,8 +17,8 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
 from crescando.engine.plan import make_plan
-from crescando.engine.scan.branches.drafts import SegmentDraft
 from crescando.engine.scan.branches.matching import BoundStatement
+from crescando.engine.scan.branches.revisions import SegmentRevision
 from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.shape import Assignment, ColumnRef, CopyShape
@@ -29,7 +29,7 @@ from crescando.errors import StatementError
 from crescando.schema import ColumnDef, TableSchema
 
 
-class _CopyDraft(SegmentDraft):
+class _CopyRevision(SegmentRevision):
     """The computed columns of a segment. They are NULL in deleted and rejected rows."""
 
     def store(self, rows: I64, values: dict[int, Value]) -> None:
@@ -54,7 +54,7 @@ class CopyBranch(WriteBranch):
     Raises `StaleShape` or `StatementError` if the statement does not suit the source.
     """
 
-    draft_type = _CopyDraft
+    revision_type = _CopyRevision
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class CopyBranch(WriteBranch):
 
     def fill(self, copy: ScanTable, tally: WriteTally, order: int) -> None:
         """Fill the copy and close the branch. `order` is the statement's index in the tally."""
-        drafts, ids = self._catch_up(), [each.id for each in copy.schema.columns]
+        revisions, ids = self._catch_up(), [each.id for each in copy.schema.columns]
         self._release()
         copy.upkeep.cancel()
         for column_id in copy.dictionaries:
@@ -88,12 +88,12 @@ class CopyBranch(WriteBranch):
                 copy.dictionaries[column_id] = self.table.dictionaries[column_id]
                 copy.cleanup_sizes[column_id] = self.table.cleanup_sizes.get(column_id, 0)
         copy.n_changed, copy.n_searched_changes = self.table.n_changed, self.table.n_searched_changes
-        for draft in (each for each in drafts if each.n_seen):
-            source, computed = draft.segment, draft.columns_upto(draft.n_seen)
+        for revision in (each for each in revisions if each.n_seen):
+            source, computed = revision.segment, revision.columns_upto(revision.n_seen)
             copy.segments[source.range_index].append(source.fork(copy.types, computed, ids))
             tally.affected_in(order, source.range_index, source.count(None))
-            if np.count_nonzero(causes := draft.causes[: draft.n_seen]):
-                rows, block = causes.nonzero()[0], self._block(source, 0, draft.n_seen)
+            if np.count_nonzero(causes := revision.causes[: revision.n_seen]):
+                rows, block = causes.nonzero()[0], self._block(source, 0, revision.n_seen)
                 keys = [block.take(key, rows) for key in self.table.declared_ids]
                 range_indexes = np.full(len(rows), source.range_index)
                 tally.rejected(np.full(len(rows), order), range_indexes, keys, causes[rows])

@@ -18,7 +18,7 @@ from crescando.engine.expressions.values import Errors
 from crescando.engine.load_state import pack_attempt
 from crescando.engine.scan.branches.key_table import KeyTable
 from crescando.engine.scan.branches.load_counts import ScanStepCounts
-from crescando.engine.scan.branches.staged import StagedBranch, StagedDraft
+from crescando.engine.scan.branches.staged import StagedBranch, StagedRevision
 from crescando.engine.scan.branches.staged_keys import Actions, StagedKeys
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import REMOVALS, LoadCount, LoadRule, LoadWrite
@@ -139,13 +139,13 @@ class LoadBranch(StagedBranch[_LoadKeys]):
         action = Action.UPDATE if self._updates else 0 if self._keeps else Action.DELETE
         return _LoadKeys(self.staged, self.table, self.winners, action, chooses_first=self._keeps)
 
-    def _existing(self, drafts: list[StagedDraft], replaced: Mapping[Segment, Mask]) -> Mask:
+    def _existing(self, revisions: list[StagedRevision], replaced: Mapping[Segment, Mask]) -> Mask:
         """Return, by group, whether a stored row that is not `replaced` has its key."""
         exists = np.zeros(self.keys.n_rows, np.bool_)
-        for draft in drafts:
-            is_found = (staged := draft.staged[: draft.n_seen]) > 0
-            if draft.segment in replaced:
-                is_found &= ~replaced[draft.segment]
+        for revision in revisions:
+            is_found = (staged := revision.staged[: revision.n_seen]) > 0
+            if revision.segment in replaced:
+                is_found &= ~replaced[revision.segment]
             exists[self.keys.group_of(staged[is_found].astype(np.int64) - 1)] = True
         return exists
 
@@ -177,17 +177,17 @@ class LoadBranch(StagedBranch[_LoadKeys]):
 
     def commit(self, counts: ScanStepCounts) -> None:
         """Update or delete the stored rows, leave only the new ones staged, and close the branch."""
-        drafts, keys, write = self._finish(), self.keys, self._write
-        exists, may_insert = self._existing(drafts, {}), write not in (LoadWrite.UPDATE, LoadWrite.DELETE)
+        revisions, keys, write = self._finish(), self.keys, self._write
+        exists, may_insert = self._existing(revisions, {}), write not in (LoadWrite.UPDATE, LoadWrite.DELETE)
         causes = self._causes(exists)
         if any(
             not each.nullable and each.id not in self.staged.begin.columns
             for each in self.table.schema.columns
         ):
             causes[~exists] = Cause.NULL_VALUE
-        for draft in drafts:
-            self._install_updates(draft)
-            self._install_deletes(draft)
+        for revision in revisions:
+            self._install_updates(revision)
+            self._install_deletes(revision)
         for block, numbers in keys.blocks(keys.n_rows or 1):
             groups, count = keys.group_of(numbers), partial(counts.add_marked, block.segment.range_index)
             is_removed = keys.is_used[numbers] & keys.is_removed[groups]

@@ -156,16 +156,16 @@ class MergeBranch(StagedBranch[_MergeKeys]):
 
     def apply(self, position: int, step: int, recorder: ChangeRecorder | None) -> I64:
         """Change the table and close the branch; return the number of written rows in each key range."""
-        drafts, table = self._finish(), self.table
+        revisions, table = self._finish(), self.table
         counts, capture = (
             np.zeros(len(table.ranges), np.int64),
             partial(self._capture, recorder, position, step),
         )
-        for draft in drafts:
-            with capture(draft.segment, draft.is_applied, existed=True, exists=True):
-                counts[draft.segment.range_index] += self._install_updates(draft)
-            with capture(draft.segment, draft.is_deleted, existed=True, exists=False):
-                counts[draft.segment.range_index] += self._install_deletes(draft)
+        for revision in revisions:
+            with capture(revision.segment, revision.is_applied, existed=True, exists=True):
+                counts[revision.segment.range_index] += self._install_updates(revision)
+            with capture(revision.segment, revision.is_deleted, existed=True, exists=False):
+                counts[revision.segment.range_index] += self._install_deletes(revision)
         for segment in self._new_rows.all_segments():
             with capture(segment, segment.live_rows(), existed=False, exists=True):
                 counts[segment.range_index] += segment.n_rows

@@ -60,7 +60,7 @@ class ScanBranches:
 
     @property
     def n_bytes(self) -> int:
-        """The memory of the drafts. Any thread may read it."""
+        """The memory of the revisions. Any thread may read it."""
         return sum(each.n_bytes for each in self._branches)
 
     def _bound(self, statement: Statement, *kinds: Kind) -> BoundStatement | None:

@@ -15,7 +15,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.engine.scan.branches.branch import Branch
-from crescando.engine.scan.branches.drafts import SegmentDraft
+from crescando.engine.scan.branches.revisions import SegmentRevision
 from crescando.engine.scan.branches.staged_keys import STEP_ROWS, Actions, StagedKeys
 from crescando.engine.statement.shape import Action, Shape
 from crescando.engine.storage.segment import Segment
@@ -28,7 +28,7 @@ IN_PLACE_VALUES = 1 << 18
 K = TypeVar("K", bound=StagedKeys)
 
 
-class StagedDraft(SegmentDraft):
+class StagedRevision(SegmentRevision):
     """Its `is_applied` rows are updated. `staged` has the number of the row with the same key, plus one."""
 
     def __init__(self, segment: Segment, used: frozenset[int], assigned: dict[int, DataType]) -> None:
@@ -38,11 +38,11 @@ class StagedDraft(SegmentDraft):
 
     @property
     def n_bytes(self) -> int:
-        """See `SegmentDraft.n_bytes`."""
+        """See `SegmentRevision.n_bytes`."""
         return super().n_bytes + 5 * self.n_seen
 
     def take_stale(self, n_rows_max: int) -> I64:
-        """See `SegmentDraft.take_stale`."""
+        """See `SegmentRevision.take_stale`."""
         rows = super().take_stale(n_rows_max)
         self.is_deleted[rows], self.staged[rows] = False, 0
         return rows
@@ -54,7 +54,7 @@ class StagedBranch(Branch, Generic[K]):
     Unless it `is_prepared`, it runs only at its log position.
     """
 
-    draft_type = StagedDraft
+    revision_type = StagedRevision
 
     def __init__(self, table: ScanTable, shape: Shape, *, is_prepared: bool) -> None:
         self._keys: K | None = None
@@ -99,7 +99,7 @@ class StagedBranch(Branch, Generic[K]):
 
     def _prepare_input(self) -> bool:
         if self._keys is None or self._keys.is_outdated:
-            self._discard_drafts()
+            self._discard_revisions()
             self._keys = keys = self._new_keys()
             self._intake = self._take_in(keys)
             self._copies_columns = self.is_prepared and keys.n_rows * len(self._assigned) > IN_PLACE_VALUES
@@ -109,61 +109,61 @@ class StagedBranch(Branch, Generic[K]):
         self._note_strings(self._dictionary_bytes() - n_bytes, is_full=False)
         return True
 
-    def _compute_next(self, draft: SegmentDraft, stop: int) -> int:
-        start = draft.n_seen
-        staged, actions = self.keys.find(draft.segment, slice(start, stop))
+    def _compute_next(self, revision: SegmentRevision, stop: int) -> int:
+        start = revision.n_seen
+        staged, actions = self.keys.find(revision.segment, slice(start, stop))
         if self._copies_columns and len(updated := (actions == Action.UPDATE).nonzero()[0]) > self._step_rows:
             stop = start + updated.item(self._step_rows)
         found = ((staged >= 0) | (actions != 0))[: stop - start].nonzero()[0]
-        self._record(draft, found + start, staged[found], actions[found])
+        self._record(revision, found + start, staged[found], actions[found])
         return stop
 
-    def _compute_again(self, draft: SegmentDraft, rows: I64) -> None:
-        self._record(draft, rows, *self.keys.find(draft.segment, rows))
+    def _compute_again(self, revision: SegmentRevision, rows: I64) -> None:
+        self._record(revision, rows, *self.keys.find(revision.segment, rows))
 
-    def _record(self, draft: SegmentDraft, rows: I64, staged: I64, actions: Actions) -> None:
-        assert isinstance(draft, StagedDraft)
-        if (alive := draft.segment.alive) is not None:
+    def _record(self, revision: SegmentRevision, rows: I64, staged: I64, actions: Actions) -> None:
+        assert isinstance(revision, StagedRevision)
+        if (alive := revision.segment.alive) is not None:
             live = alive[rows].nonzero()[0]
             rows, staged, actions = rows[live], staged[live], actions[live]
-        draft.staged[rows] = staged + 1
-        draft.is_deleted[rows[actions == Action.DELETE]] = True
+        revision.staged[rows] = staged + 1
+        revision.is_deleted[rows[actions == Action.DELETE]] = True
         updated = (actions == Action.UPDATE).nonzero()[0]
         rows, n_bytes = rows[updated], self._dictionary_bytes()
         if self._copies_columns and len(rows):
             self._n_computed = len(rows)
             values, kept = self._values(self._assigned, staged[updated])
             if len(rows := rows[kept]):
-                draft.store(rows, values)
-        draft.is_applied[rows] = True
+                revision.store(rows, values)
+        revision.is_applied[rows] = True
         self._note_strings(self._dictionary_bytes() - n_bytes, is_full=len(updated) == self._step_rows)
 
     # At the log position.
 
-    def _finish(self) -> list[StagedDraft]:
-        """Catch up, and stop watching the table. The caller must install the drafts, and then `close`."""
-        drafts = cast("list[StagedDraft]", self._catch_up())
-        self._discard_drafts()
-        return drafts
+    def _finish(self) -> list[StagedRevision]:
+        """Catch up, and stop watching the table. The caller must install the revisions, and then `close`."""
+        revisions = cast("list[StagedRevision]", self._catch_up())
+        self._discard_revisions()
+        return revisions
 
-    def _install_updates(self, draft: StagedDraft) -> int:
+    def _install_updates(self, revision: StagedRevision) -> int:
         """Update the rows of a segment, and return their number."""
-        is_updated = draft.is_applied[: draft.n_seen]
+        is_updated = revision.is_applied[: revision.n_seen]
         if self._copies_columns:
-            draft.install_columns()
+            revision.install_columns()
             return int(np.count_nonzero(is_updated))
         updated, n_rows = is_updated.nonzero()[0], 0
         for start in range(0, len(updated), STEP_ROWS):
             rows = updated[start : start + STEP_ROWS]
-            values, kept = self._values(self._assigned, draft.staged[rows].astype(np.int64) - 1)
+            values, kept = self._values(self._assigned, revision.staged[rows].astype(np.int64) - 1)
             n_rows += len(rows := rows[kept])
             for column_id, value in values.items():
                 data = np.ascontiguousarray(value.data, PHYSICAL[value.type])
-                draft.segment.store(column_id, rows, data, value.valid)
+                revision.segment.store(column_id, rows, data, value.valid)
         return n_rows
 
-    def _install_deletes(self, draft: StagedDraft) -> int:
+    def _install_deletes(self, revision: StagedRevision) -> int:
         """Delete the rows of a segment, and return their number."""
-        if n_rows := int(np.count_nonzero(is_deleted := draft.is_deleted[: draft.n_seen])):
-            draft.segment.delete_where(is_deleted)
+        if n_rows := int(np.count_nonzero(is_deleted := revision.is_deleted[: revision.n_seen])):
+            revision.segment.delete_where(is_deleted)
         return n_rows

@@ -2,6 +2,9 @@
 
 Its program runs once. It builds the lookups of the joined tables, and then scans the driving table only as
 far as the next page needs. Unlike the read of one table, it cannot return to an earlier row.
+
+For each page, the caller announces it with `seek`, calls `look` until the program has produced rows, and then
+takes them with `give`. Other work runs between the calls of `look`.
 """
 
 from __future__ import annotations
@@ -25,6 +28,9 @@ from crescando.engine.statement.shape import Shape
 
 STEP_WORK = 1_000_000
 """The work of one call of `look`, in units of about a nanosecond."""
+
+_END = 1, 0
+"""The position after the last row: offset 0 of the sub-range that would follow the only one."""
 
 
 class _Output:
@@ -79,7 +85,7 @@ class JoinPinnedRead:
             raise RestartedError
 
     def look(self) -> bool:
-        """Continue the program, or return True if `give` can be called."""
+        """Return True if the next page is ready. Otherwise run one step of the program, and return False."""
         if self._output.is_void:
             raise RestartedError
         if self._output.chunks or self._execution.is_done:
@@ -88,7 +94,7 @@ class JoinPinnedRead:
         return False
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Return about `bytes_max` of the next rows."""
+        """Return the next page, of about `bytes_max`, and the position after it."""
         output, execution = self._output, self._execution
         if execution.failure is not None:
             return ReadFault((), execution.failure)
@@ -103,7 +109,7 @@ class JoinPinnedRead:
             return ReadFault((), str(error))
         # Other queries must not wait for a slow client. The pool measures what is allocated by now.
         self._held_bytes += execution.binding.end_reservation()
-        after = (1, 0) if execution.is_done and not output.chunks else (0, output.n_given)
+        after = _END if execution.is_done and not output.chunks else (0, output.n_given)
         return Strips(tuple(each.name for each in self._projections), tuple(map(to_column, values)), *after)
 
     def _take(self, bytes_max: int) -> list[Value]:

@@ -97,7 +97,11 @@ def combined(assembler: Assembler, op: str, arguments: Sequence[Truth]) -> Truth
 def compared(
     assembler: Assembler, keys: Linear, left: Operand, comparisons: Sequence[tuple[str, Term]]
 ) -> Linear:
-    """Return the members whose constants a number satisfies: one list, or comparisons with constants."""
+    """Return, for each row, a set with one bit for each query of the team whose condition accepts the row.
+
+    The condition compares `left` with one IN list or with several constants, which differ among the queries.
+    For example, with ``x > 1`` as query 0 and ``x > 5`` as query 1, x = 3 gives 0b01, and x = 7 gives 0b11.
+    """
     indexes, (op, first) = indexes_in([each for _, each in comparisons]), comparisons[0]
     if op == "in":
         assert isinstance(first, Parameter)

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from crescando.cgroups import usable_cores
 from crescando.client.data.column_rows import ValueRows
+from crescando.common.cgroups import usable_cores
 from crescando.engine.guard import UNCLAIMED_BYTES
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import NO_MEMORY

@@ -14,10 +14,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from crescando._clock import time
-from crescando.cgroups import usable_cores
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.common.cgroups import usable_cores
+from crescando.common.clock import time
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.functions.plugins import is_plugin
 from crescando.engine.guard import claim_whole

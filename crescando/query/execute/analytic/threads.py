@@ -16,9 +16,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from crescando._threads import Future
 from crescando.client.execution.dispatcher import READER
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.threads import Future
 from crescando.engine.guard import call_with
 from crescando.errors import ReadCancelledError
 from crescando.query.execute.analytic.cancellation import Cancellation

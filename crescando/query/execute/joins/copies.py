@@ -12,11 +12,11 @@ from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from crescando._clock import time
 from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.turnstile import Turnstile
 from crescando.client.futures.waiting import Steps
+from crescando.common.clock import time
 from crescando.engine.statement.relations import encode_copy, narrowed
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import ReadOutcome, Request

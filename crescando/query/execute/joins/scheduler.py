@@ -20,9 +20,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from crescando._clock import time
-from crescando._signals import ends_work, refuse_reentry
-from crescando._threads import Future
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
@@ -31,6 +28,9 @@ from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.common.clock import time
+from crescando.common.signals import ends_work, refuse_reentry
+from crescando.common.threads import Future
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size

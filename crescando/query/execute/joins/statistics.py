@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from crescando._clock import time
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import count_answer
 from crescando.client.futures.waiting import Steps
+from crescando.common.clock import time
 from crescando.engine.statement.ranges import ranges_of_table
 from crescando.engine.statement.relations import Lack
 from crescando.engine.statement.shape import Aggregate, Kind, Shape

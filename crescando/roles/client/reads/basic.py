@@ -19,6 +19,7 @@ from itertools import islice
 
 import numpy as np
 
+from crescando.common.scopes import subtract
 from crescando.engine.base import Partials, Results, Rows
 from crescando.errors import ReadLostError, refusal_error
 from crescando.protocol.messages import BasicRefused, ReadBasic
@@ -41,7 +42,6 @@ from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.routing.replica_choice import best_routes, split_reads
-from crescando.scopes import subtract
 from crescando.types import ProcessId
 
 _UNREACHABLE = Refusal("a key range has no reachable replica")

@@ -18,6 +18,7 @@ from itertools import count, groupby, islice
 
 import numpy as np
 
+from crescando.common.scopes import common, merged, subtract
 from crescando.process import earliest
 from crescando.protocol.messages import PINNED_NUMBERS, PinReply, PinRequest, ReadPinned
 from crescando.protocol.pins import PinFault, PinReplicas, RenewPin
@@ -30,7 +31,6 @@ from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, Wr
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.replica_choice import split_reads
-from crescando.scopes import common, merged, subtract
 from crescando.types import KeyRange, ProcessId, Scope
 
 RENEW_S = 0.5

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.common.scopes import subtract
 from crescando.engine.base import Failed
 from crescando.engine.read_failures import failed_at
 from crescando.engine.statement.shape import Kind
@@ -27,7 +28,6 @@ from crescando.protocol.requests import (
     WriteOutcome,
 )
 from crescando.roles.client.tracking.records import Completion
-from crescando.scopes import subtract
 from crescando.types import KeyRange, Position, Scope
 
 READ = Kind.READ

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+from crescando.common.scopes import common
 from crescando.process import earliest
 from crescando.protocol.migration import (
     FetchParts,
@@ -47,7 +48,6 @@ from crescando.roles.storage.bulk.staging import PendingChunk
 from crescando.routing.control import DropChange, MessageId, Ready
 from crescando.routing.store import StoreConfig, Transfer
 from crescando.schema import TableSchema
-from crescando.scopes import common
 from crescando.types import ProcessId, Scope
 
 RECONNECT_S = 0.1

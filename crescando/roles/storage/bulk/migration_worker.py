@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeGuard, TypeVar, cast
 
+from crescando.common.scopes import common, covers, cut, merged, subtract
 from crescando.engine.base import (
     BucketSums,
     CapabilityError,
@@ -45,7 +46,6 @@ from crescando.protocol.migration import TransferId
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.feeds import Feeds
 from crescando.schema import TableSchema
-from crescando.scopes import common, covers, cut, merged, subtract
 from crescando.types import Scope
 
 T = TypeVar("T")

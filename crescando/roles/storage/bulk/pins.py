@@ -25,6 +25,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.common.scopes import covers, merged
 from crescando.engine.statement.shape import JoinShape, Shape, decode_parameters
 from crescando.errors import LOAD_GONE
 from crescando.protocol.messages import PinReply, PinRequest
@@ -53,7 +54,6 @@ from crescando.routing.control import Pin, decode_control
 from crescando.routing.store import StoreConfig
 from crescando.routing.tables import TableConfig
 from crescando.schema import TableSchema
-from crescando.scopes import covers, merged
 from crescando.types import LoadId, ProcessId
 
 ENDED_MAX = 1024

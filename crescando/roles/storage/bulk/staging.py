@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from crescando.common.scopes import common
 from crescando.engine.base import Failed
 from crescando.engine.columns.buffers import MalformedRowsError
 from crescando.engine.statement.encoded_rows import EncodedRows
@@ -58,7 +59,6 @@ from crescando.roles.limits import StorageLimits
 from crescando.routing.control import CloseLoad, HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.store import StoreConfig
-from crescando.scopes import common
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 
 FETCH_S = 0.5

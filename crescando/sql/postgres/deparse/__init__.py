@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from crescando.sql.postgres.deparse.queries import Deparser
 from crescando.sql.postgres.deparse.tracer import Tracer
-from crescando.sql.postgres.merges import StatementBinder
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import Type
 from crescando.sql.postgres.values import assigned, scalar
 from crescando.sql.tree import Node

@@ -13,8 +13,8 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.lexer import NAME_BYTES_MAX
 from crescando.sql.postgres.deparse.constants import type_name
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.scope import FIELD, BoundQuery, Stars
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.values import Value
 from crescando.sql.search_path import Name

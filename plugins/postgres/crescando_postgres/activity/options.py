@@ -6,7 +6,7 @@ import argparse
 import logging
 from typing import TYPE_CHECKING
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import SpecError
 from crescando_postgres.endpoint import split_address
 

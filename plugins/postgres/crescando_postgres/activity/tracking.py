@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from time import time
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando_postgres.auth import without_password
 
 LOGGED_LENGTH_MAX = 8192

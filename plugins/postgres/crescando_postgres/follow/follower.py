@@ -13,8 +13,8 @@ from typing import NoReturn, Self
 from msgspec.structs import replace
 
 import crescando
-from crescando._logs import get_logger
 from crescando.catalog.names import RESTORED, SOURCE_VIEW
+from crescando.common.logs import get_logger
 from crescando.errors import MemoryFullError
 from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 from crescando_postgres.follow.changes.tables import COPY_WAIT_S, OutdatedError, TableError

@@ -17,9 +17,9 @@ from math import inf
 from time import monotonic, process_time, thread_time, time
 from typing import NamedTuple, NoReturn
 
-from crescando._logs import get_logger
 from crescando.catalog.names import SUSPENDED
 from crescando.cluster.embedded import Cluster
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, MemoryFullError, StatementError
 from crescando.mirror import Mirror
 from crescando_postgres.follow.changes.labels import enums_of, has_reused_name

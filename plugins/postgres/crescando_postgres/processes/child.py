@@ -14,7 +14,7 @@ from time import monotonic
 
 import msgspec
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando_postgres.activity.backends import Census, Counters, summed
 from crescando_postgres.activity.monitor import STALL_S
 from crescando_postgres.processes.messages import Counts, Report, Start, Update

@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import ClosedError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 import crescando
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError
 from crescando_postgres import auth, service
 from crescando_postgres.connection import Connection

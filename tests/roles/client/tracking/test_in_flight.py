@@ -5,10 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crescando.common.scopes import subtract
 from crescando.engine.base import Failed
 from crescando.errors import ReadFailedError
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.scopes import subtract
 from crescando.types import FULL_RING, RING_MAX, KeyRange, Scope
 from tests.roles.storage.test_core import add, read_all
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from crescando.common.scopes import cut, subtract
 from crescando.engine.base import Engine
 from crescando.engine.statement.operations import Entry
 from crescando.errors import CrescandoError
@@ -17,7 +18,6 @@ from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
 from crescando.roles.storage.bulk.migration_worker import Barrier, SetRanges, TakeSnapshot, TransferWorker
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.reporting import Reporter
-from crescando.scopes import cut, subtract
 from tests.roles.storage.bulk import test_migration as test_moves
 from tests.scale import quick_cases
 

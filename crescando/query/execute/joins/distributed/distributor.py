@@ -6,8 +6,8 @@ from collections.abc import Hashable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
-from crescando._logs import get_logger
 from crescando.client.futures.waiting import Steps
+from crescando.common.logs import get_logger
 from crescando.engine.statement.relations import Lack
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.query.execute.joins.binding import BoundJoin

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from crescando._clock import time
+from crescando.common.clock import time
 from crescando.engine.statement.relations import Placement, Relation
 from crescando.engine.statement.shape import Term
 from crescando.query.execute.joins.binding import BoundJoin

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 
 _log = get_logger(__name__)
 

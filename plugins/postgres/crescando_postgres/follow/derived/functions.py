@@ -14,15 +14,15 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando import Session, TableSchema
-from crescando._logs import get_logger
 from crescando.catalog.source_functions import SourceFunction
 from crescando.catalog.source_objects import SourceObjects
+from crescando.common.logs import get_logger
 from crescando.errors import PostgresError
 from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
-from crescando.sql.postgres.merges import StatementBinder
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
 from crescando.sql.postgres.source_citext import citext_schemas
+from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.reader_values import UnexposedSettingError
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import Node

@@ -17,7 +17,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando import Session, TableSchema
-from crescando._logs import get_logger
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
 from crescando.catalog.source_objects import Caveats
@@ -29,6 +28,7 @@ from crescando.catalog.sources import (
     SessionDefaults,
     generated_view,
 )
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.mirror import ArrivingView, Mirror, define_view
 from crescando.schema import dependent_views

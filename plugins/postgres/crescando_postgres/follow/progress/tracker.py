@@ -6,7 +6,7 @@ import threading
 from math import inf
 from time import monotonic, time
 
-from crescando._logs import get_logger
+from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, MemoryFullError
 from crescando_postgres.follow.problems import FollowError, is_transient
 from crescando_postgres.follow.progress.memory_claims import MemoryClaims

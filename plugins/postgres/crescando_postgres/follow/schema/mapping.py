@@ -7,11 +7,11 @@ from collections.abc import Collection, Iterable, Mapping, Set
 from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
-from crescando._logs import get_logger
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import COLLATION, RESTORED, SOURCE_DESCRIPTION, SOURCE_VIEW, Namespace
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
+from crescando.common.logs import get_logger
 from crescando.datatypes import POSTGRES
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.errors import CrescandoError

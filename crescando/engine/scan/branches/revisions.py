@@ -1,4 +1,4 @@
-"""What a branch has prepared for one segment."""
+"""A *revision* holds the new values that a branch has prepared for one segment."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from crescando.engine.storage.stale_rows import StaleRows
 from crescando.schema import DataType
 
 CHECK_FAILED = 2
-"""In `SegmentDraft.checked`, a row on which the check raises an error. One that it counts has 1."""
+"""In `SegmentRevision.checked`, a row on which the check raises an error. One that it counts has 1."""
 
 
-class SegmentDraft:
+class SegmentRevision:
     """The outcome of a write for the first `n_seen` rows of a segment, apart from those that are stale.
 
     A row becomes `stale` when it is deleted, or a `used` column of it is updated. The arrays
@@ -38,7 +38,7 @@ class SegmentDraft:
         self.stale = StaleRows(segment, used | {zones.DELETIONS})
         self.n_seen = 0
         self.n_first = segment.n_rows
-        """The rows that the segment had when the draft began."""
+        """The rows that the segment had when the revision began."""
         self.is_applied: Mask = np.zeros(segment.capacity, np.bool_)
         self.causes = np.zeros(segment.capacity, np.uint8)
         self.checked = np.zeros(segment.capacity, np.uint8)

@@ -20,7 +20,7 @@ from threading import get_ident
 from types import FrameType
 from typing import ParamSpec
 
-from crescando._threads import (
+from crescando.common.threads import (
     CANNOT_WAIT,
     Future,
     cannot_wait,
@@ -37,7 +37,7 @@ P = ParamSpec("P")
 ENDING_S = 1.0
 """How long a handler waits for a method that `ends_work`."""
 
-_PACKAGE = os.path.dirname(sys._getframe().f_code.co_filename) + os.sep
+_PACKAGE = os.path.dirname(os.path.dirname(sys._getframe().f_code.co_filename)) + os.sep
 
 _WAIT = "crescando.client.futures.waiting", "block"
 

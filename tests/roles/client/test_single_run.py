@@ -3,7 +3,7 @@
 import pytest
 
 from crescando.consensus.base import Ballot
-from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.single_run import SingleRunClient
 from crescando.roles.client.tracking.records import TokenBatch, one_by_one
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.messages import Expelled, RouteRequest, RouterWelcome, Stable
@@ -30,7 +30,7 @@ def errors(core):
 @pytest.fixture
 def core():
     """A client that has sent writes 2 and 3, configuration message 4 and read 5; tokens equal numbers."""
-    core = FencedClient(
+    core = SingleRunClient(
         ME, multicast=Application(ME, (ROUTER,)), storages=(S0,), join=b"join", config_type=Rubberband
     )
     core.on_connected(ROUTER, 0.0)

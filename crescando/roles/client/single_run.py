@@ -27,7 +27,7 @@ FindLogged = Callable[[ProcessId, int, int], Sequence[Written | int] | None]
 """See `durability.receipts.Outcomes.of`."""
 
 
-class FencedClient(Client):
+class SingleRunClient(Client):
     """A `Client` that must be given no operation before `confirm_join`.
 
     Attributes

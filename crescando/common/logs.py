@@ -13,7 +13,7 @@ import threading
 import traceback
 from collections import deque
 
-from crescando._threads import cannot_wait, holds_mutex, in_one_step, is_own_thread, this_thread
+from crescando.common.threads import cannot_wait, holds_mutex, in_one_step, is_own_thread, this_thread
 
 RECORDS_MAX = 10_000
 """Queued records beyond which further ones are only counted."""

@@ -1,4 +1,4 @@
-"""Binds MERGE."""
+"""The binder of a whole statement. It adds MERGE to the queries and writes that its base classes bind."""
 
 from __future__ import annotations
 
