@@ -56,7 +56,7 @@ export PYTHONDONTWRITEBYTECODE :=
 help: ## List the targets
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z%-]+:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile
 	@printf '\nSoaks\n'; $(PYTHON) -m tests.soaks
-	@printf '\nBenchmarks, described in docs/benchmarks.md\n'; echo ' ' $(BENCHMARKS:%=bench-%) | fmt -w 100
+	@printf '\nBenchmarks, described in docs/developers/benchmarks/index.md\n'; echo ' ' $(BENCHMARKS:%=bench-%) | fmt -w 100
 
 demo: $(VENV)/.demo ## Compare ad hoc queries on real flights with SQLite, then run a failure drill
 	$(BIN)/python -m crescando demo

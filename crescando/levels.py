@@ -11,7 +11,7 @@ cluster level  nodes               clients
 11             0.8 and 0.9, mixed  0.7 and 0.8
 =============  ==================  ==================
 
-``docs/contributing.md`` describes how to change a message under these rules.
+``docs/developers/contributing.md`` describes how to change a message under these rules.
 """
 
 from __future__ import annotations

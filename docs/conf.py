@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import MISSING, fields
+from pathlib import Path
 from pkgutil import resolve_name
+from runpy import run_path
 from typing import Any
 
 from docutils.nodes import Node
@@ -20,6 +22,9 @@ release = crescando.__version__
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinxarg.ext"]
 myst_heading_anchors = 3
+myst_enable_extensions = ["substitution"]
+_numbers = run_path(str(Path(__file__).with_name("quoted.py")))["NUMBERS"]
+myst_substitutions = {name: f"{number:,}" for name, number in _numbers.items()}
 default_role = "py:obj"
 smartquotes = False  # Would turn --flag into a dash.
 

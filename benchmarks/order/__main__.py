@@ -1,6 +1,6 @@
 """The ordering layer against other replicated logs: latency, throughput and failover.
 
-The method is described in docs/distributed-benchmarks.md.
+The method is described in docs/developers/benchmarks/distributed.md.
 """
 
 from __future__ import annotations

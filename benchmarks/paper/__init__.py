@@ -1,1 +1,4 @@
-"""The experiments of RB13 §7, and its use case against PostgreSQL. See docs/paper-experiments.md."""
+"""The experiments of RB13 §7, and its use case against PostgreSQL.
+
+See docs/developers/benchmarks/paper.md.
+"""

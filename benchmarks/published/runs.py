@@ -105,4 +105,4 @@ def record(name: str) -> None:
     ordered = {each: results[each] for each in RUNS if each in results}
     RESULTS.write_text(json.dumps(ordered, indent=1) + "\n", encoding="utf-8")
     if run.image:
-        (ROOT / "docs" / run.image).write_bytes(output.with_suffix(".png").read_bytes())
+        (ROOT / "docs/developers/benchmarks" / run.image).write_bytes(output.with_suffix(".png").read_bytes())

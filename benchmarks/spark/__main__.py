@@ -1,6 +1,6 @@
 """Spark loads, extracts and queries against Parquet files and PostgreSQL.
 
-The method is described in docs/distributed-benchmarks.md.
+The method is described in docs/developers/benchmarks/distributed.md.
 """
 
 from __future__ import annotations

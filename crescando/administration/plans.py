@@ -1,4 +1,4 @@
-"""Dry runs of ring changes (RB13 §6.5; see ``docs/internals/papers.md``).
+"""Dry runs of ring changes (RB13 §6.5; see ``docs/developers/internals/papers.md``).
 
 A plan is a pure function of a Config, a change request and the estimated sizes of key ranges. A change that
 would be refused also has a plan, with the reason and no transfers.

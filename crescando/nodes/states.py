@@ -1,4 +1,4 @@
-"""The life cycle of a node. This module performs no I/O; ``docs/guides/failures.md`` has the diagram."""
+"""The life cycle of a node. This module performs no I/O; ``docs/reference/failures.md`` has the diagram."""
 
 from __future__ import annotations
 

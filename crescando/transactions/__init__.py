@@ -1,7 +1,7 @@
 """The client side of transactions, and of the writes that need more than one request.
 
 A transaction records its reads and buffers its writes; the commit validates the reads and applies the
-writes at one log position. See ``docs/internals/transactions.md`` and ``docs/internals/writes.md``.
+writes at one log position. See ``transactions.md`` and ``writes.md`` in ``docs/developers/internals``.
 
 `dispatcher` queues the statements (`flights`), `runner` executes them, and `workspace` has their state.
 `write_paths` chooses the route of each write:

@@ -51,7 +51,11 @@ def test_the_results_come_from_the_versions_that_the_manual_names():
     settings = [each["setting"] for each in RESULTS.values()]
     sentence = "version {crescando}, PostgreSQL {postgresql} and DuckDB {duckdb}"
 
-    assert [each for each in settings if sentence.format(**each) not in read("docs/benchmarks.md")] == []
+    assert [
+        each
+        for each in settings
+        if sentence.format(**each) not in read("docs/developers/benchmarks/index.md")
+    ] == []
 
 
 def test_each_run_is_quoted():

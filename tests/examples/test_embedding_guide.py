@@ -18,7 +18,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
-GUIDE = (DOCS / "guides/embedding.md").read_text()
+GUIDE = (DOCS / "guide/embedding.md").read_text()
 ADDRESS = {"flask": "--port {}", "gunicorn": "--bind 127.0.0.1:{}", "uvicorn": "--port {}"}
 
 

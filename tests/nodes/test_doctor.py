@@ -84,7 +84,7 @@ def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
 
 @pytest.mark.filterwarnings("error:6 routers")
 def test_two_sites_may_have_an_even_number_of_routers(tmp_path):
-    page = (Path(__file__).parents[2] / "docs/guides/sites.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/developers/groups/sites.md").read_text()
     path = tmp_path / "cluster.toml"
     path.write_text(page.partition("```toml")[2].partition("```")[0])
 

@@ -15,7 +15,7 @@ from crescando.spec import ClusterSpec, HealingPolicy
 from tests.nodes.clusters import PATIENCE_S, until
 from tests.nodes.scraping import get, scrape
 
-GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "monitoring.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "reference" / "monitoring.md"
 
 
 def serve(store):

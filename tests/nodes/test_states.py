@@ -9,14 +9,14 @@ import pytest
 from crescando.nodes.states import Condition, LifeCycle
 from crescando.protocol.discovery import NodeState
 
-MANUAL = (Path(__file__).parents[2] / "docs/guides/failures.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs/reference/failures.md").read_text()
 MEMBER = "standby, catching up, serving"
 
 
 @pytest.mark.parametrize(("old", "new"), list(permutations(NodeState, 2)))
 def test_only_documented_transitions_are_accepted(old, new):
     documented = re.search(rf"^\| {old} \|.*\| (.*) \|$", MANUAL, re.MULTILINE)[1].replace(
-        "a member's", MEMBER
+        "any state of a member", MEMBER
     )
     life, states = LifeCycle(), iter((old, new))
     life.run(lambda: Condition(next(states)))

@@ -23,7 +23,7 @@ N_PLANTED_INSTANCES = scaled(80, 400)
 
 REMEDY = (
     f"Replicas of release {PREVIOUS} would diverge from today's. Keep the old behaviour until the cluster is "
-    "finalized, or give the corrected operator a new name; see docs/contributing.md."
+    "finalized, or give the corrected operator a new name; see docs/developers/contributing.md."
 )
 
 

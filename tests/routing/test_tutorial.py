@@ -14,7 +14,7 @@ from crescando.nodes.clusterfile import read_cluster_file
 from crescando.testing.acceptance import launched
 from tests.nodes.clusters import until
 
-PAGE = Path(__file__).parents[2] / "docs" / "plugins" / "tutorial.md"
+PAGE = Path(__file__).parents[2] / "docs" / "developers" / "plugins" / "tutorial.md"
 
 
 def test_tutorial_files_serve_a_cluster(tmp_path, monkeypatch, request, capsys):

@@ -1,7 +1,7 @@
 """Convert user data to a table's typed columns, for inserts, upserts and bulk loads.
 
 The columns never share memory with the input, so the caller may change it once the call returns.
-``docs/guides/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
+``docs/reference/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
 """
 
 from __future__ import annotations

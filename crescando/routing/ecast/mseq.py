@@ -1,6 +1,6 @@
 """The m-seq (message sequence, or log): the state that every router computes from the learned batches.
 
-Sources: RB13 Alg. 2, lines 13–14, and §5.6; EC11 §4. INV-n refers to docs/internals/invariants.md.
+Sources: RB13 Alg. 2, lines 13–14, and §5.6; EC11 §4. INV-n refers to docs/developers/internals/invariants.md.
 
 Invariants:
 

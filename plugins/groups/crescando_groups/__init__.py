@@ -1,7 +1,8 @@
 """Group messaging with ordering guarantees.
 
 Entry points: `local` and `join`, which return `Group` handles. Reading order: contract, member, catalog,
-driver, group, then inprocess and network. SC09 and PE02 are the theses listed in docs/internals/papers.md.
+driver, group, then inprocess and network. SC09 and PE02 are the theses listed in
+docs/developers/internals/papers.md.
 """
 
 from crescando_groups.contract import Message, View

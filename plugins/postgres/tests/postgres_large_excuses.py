@@ -1,8 +1,8 @@
 """Recognize the documented differences from PostgreSQL in a step of a large schedule.
 
-Each function stands for one row of "Differences from PostgreSQL" in docs/guides/writes.md, or for one item of
-the list for table locks to which that section refers. It accepts only the outcomes that the row predicts, and
-only if the statements that would cause them have run on the same keys.
+Each function stands for one row of "Differences from PostgreSQL" in docs/reference/writes.md, or for one item
+of the list for table locks to which that section refers. It accepts only the outcomes that the row predicts,
+and only if the statements that would cause them have run on the same keys.
 """
 
 from typing import NamedTuple

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from postgres_pair import served
 
-PAGE = Path(__file__).parents[3] / "docs" / "internals" / "source-catalogs.md"
+PAGE = Path(__file__).parents[3] / "docs" / "developers" / "internals" / "source-catalogs.md"
 
 
 class Sessions:

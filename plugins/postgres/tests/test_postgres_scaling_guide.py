@@ -1,4 +1,4 @@
-"""The commands of the guide to scaling reads run as written, except for their addresses."""
+"""The commands for adding nodes and servers run as written, except for their addresses."""
 
 import os
 import re
@@ -18,8 +18,8 @@ from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[3] / "docs" / "guides" / "scaling-reads.md").read_text(encoding="utf-8")
-ONE_HOST, BACK, _ = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "scaling.md").read_text(encoding="utf-8")
+_, ONE_HOST, BACK = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 (ADDED,) = re.findall(r"`(crescando add-node .*? db4:7422)`", PAGE)
 (URL,) = re.findall(r"```text\n(postgresql:.*?)\n```", PAGE)
 

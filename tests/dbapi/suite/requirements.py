@@ -1,4 +1,4 @@
-"""The features that the suite tests. docs/guides/dbapi.md lists those that are switched off."""
+"""The features that the suite tests. docs/reference/dbapi.md lists those that are switched off."""
 
 from sqlalchemy.testing import exclusions
 from sqlalchemy.testing.requirements import SuiteRequirements

@@ -11,7 +11,7 @@ from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.errors import CrescandoError
 from tests.query.plans.listings import LISTINGS, QUERIES, listing, listings, open_shop
 
-MANUAL = Path(__file__).parents[3] / "docs/internals/programs.md"
+MANUAL = Path(__file__).parents[3] / "docs/developers/internals/programs.md"
 
 
 @pytest.fixture(scope="module")

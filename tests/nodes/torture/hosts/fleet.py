@@ -1,6 +1,6 @@
 """The machines of a run: database hosts, two application hosts and the operator's desk.
 
-The cluster is set up and changed only by the commands of ``docs/guides/cluster.md``. This module stands in
+The cluster is set up and changed only by the commands of ``docs/guide/cluster.md``. This module stands in
 for scp and for systemd. As on Debian, each host resolves its own name to 127.0.1.1.
 """
 
