@@ -1,6 +1,7 @@
-# Each target creates the environment it needs. Requires make, and Python 3.11 or newer with venv.
+# Each target creates the environment it needs. Requires make, and Python 3.14 or newer with venv.
 
-PYTHON ?= python3
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= $(shell command -v python$(PYTHON_VERSION) || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
@@ -72,7 +73,7 @@ demo-stream: $(VENV)/.demo ## Mirror a changing table with Spark across a restar
 docs: $(READY) ## Build the manual in build/docs
 	$(BIN)/sphinx-build -q -W --keep-going docs build/docs
 
-# Each interpreter has an environment of its own, so PYTHON=python3.14 adds a wheel for that one.
+# Each interpreter has an environment of its own, so PYTHON=python3.15 adds a wheel for that one.
 WHEEL_ENV = build/$(shell $(PYTHON) -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')
 wheels: ## Build the wheels in dist, including one with compiled kernels for this platform and PYTHON
 	test -d $(WHEEL_ENV)/builder || $(PYTHON) -m venv $(WHEEL_ENV)/builder
@@ -173,7 +174,7 @@ kernels: $(READY) ## Compile the scan kernels unless they are cached
 	-$(BIN)/python -m crescando.warming
 
 lock: $(BIN)/uv ## Update requirements.lock; UPGRADE=--upgrade selects the newest versions
-	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras --no-annotate $(UPGRADE) \
+	$(BIN)/uv pip compile --quiet --universal --python-version $(PYTHON_VERSION) --all-extras --no-annotate $(UPGRADE) \
 		--custom-compile-command 'make lock' --output-file $(LOCK) pyproject.toml
 
 clean: ## Remove the environment, build output and caches
@@ -224,7 +225,7 @@ cold-start: $(READY) ## Latency of a new process before its kernels are compiled
 	$(BIN)/python -m tests.engine.cold_start
 
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed; set PYTHON")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Python 3.14 or newer is needed; set PYTHON")'
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/uv: | $(BIN)/python
