@@ -6,12 +6,10 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from benchmarks.report import markdown
 from benchmarks.shared.workloads import Call
-
-T = TypeVar("T")
 
 CLIENTS = 1, 8, 64
 
@@ -24,7 +22,7 @@ Rates = dict[int, dict[str, float]]
 """The figures of a mix by the number of clients."""
 
 
-def whole_decks(decks: Iterator[list[T]], seconds: float, at_least: int) -> Iterator[T]:
+def whole_decks[T](decks: Iterator[list[T]], seconds: float, at_least: int) -> Iterator[T]:
     """Yield decks for `seconds`. A run that stopped at a deadline would omit its slowest statements."""
     end, n_yielded = time.perf_counter() + seconds, 0
     while n_yielded < at_least or time.perf_counter() < end:

@@ -341,7 +341,7 @@ def _has_next_authority(folder: Path) -> bool:
     try:
         key = _read_key(folder / NEXT_KEY_FILE)
         return _are_pair(key, x509.load_pem_x509_certificate((folder / NEXT_FILE).read_bytes()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return False
 
 

@@ -16,11 +16,7 @@ cluster level  nodes               clients
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 VERSION = "0.8.0.dev0"
 
@@ -55,7 +51,7 @@ def level_of_format(disk_format: int) -> int:
     return min(level for level, written in DISK_FORMATS.items() if written >= disk_format)
 
 
-def narrowed(message: msgspec.Struct, base: type[S]) -> S:
+def narrowed[S: msgspec.Struct](message: msgspec.Struct, base: type[S]) -> S:
     """Return a message as its base class, which lacks the fields that later levels have appended."""
     return base(*msgspec.structs.astuple(message)[: len(base.__struct_fields__)])
 

@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from importlib.metadata import files
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import crescando
 from crescando import col
@@ -33,7 +33,6 @@ from examples.flights_by_pandas import changes, check, check_report
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
-T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -192,7 +191,7 @@ def update(
 
 
 @contextmanager
-def beside(work: Callable[[threading.Event], T]) -> Iterator[Callable[[], T]]:
+def beside[T](work: Callable[[threading.Event], T]) -> Iterator[Callable[[], T]]:
     """Run `work` in a thread until the yielded function is called or the block exits."""
     ends = threading.Event()
     with ThreadPoolExecutor(1) as pool:

@@ -63,7 +63,7 @@ class Timing:
         }
 
 
-def timed(side: Side[B], batch: B) -> tuple[float, Any]:
+def timed[B](side: Side[B], batch: B) -> tuple[float, Any]:
     """Give how long a side takes for a batch, in seconds, and its answer."""
     # The young are collected, so that a side does not pay for what another left behind;
     # all others were set aside when the rows were loaded (`Stock`).
@@ -73,7 +73,7 @@ def timed(side: Side[B], batch: B) -> tuple[float, Any]:
     return time.perf_counter() - begin_s, answer
 
 
-def contest(
+def contest[B](
     sides: Mapping[str, Side[B]], batches: Sequence[B], checksum: Callable[[Any], Any]
 ) -> dict[str, Timing]:
     """Let sides take turns on each batch.
@@ -119,7 +119,7 @@ HOPELESS = 8
 """A way that is so many times slower on a small batch is not tried on a larger one."""
 
 
-def fastest(variants: Mapping[str, Side[B]], batches: Sequence[B], checksum: Callable[[Any], Any]) -> str:
+def fastest[B](variants: Mapping[str, Side[B]], batches: Sequence[B], checksum: Callable[[Any], Any]) -> str:
     """Give the name of the way in which a peer does the last batch fastest; all must agree.
 
     Batches grow: some ways would take minutes and all memory for a whole one, and are left out where
@@ -135,7 +135,7 @@ def fastest(variants: Mapping[str, Side[B]], batches: Sequence[B], checksum: Cal
     return chosen
 
 
-def _taken(variants: Mapping[str, Side[B]], batch: B, checksum: Callable[[Any], Any]) -> dict[str, float]:
+def _taken[B](variants: Mapping[str, Side[B]], batch: B, checksum: Callable[[Any], Any]) -> dict[str, float]:
     """Give the time of each way; the better of two, as the first may have built something that is kept."""
     told: dict[str, Any] = {}
     taken: dict[str, float] = {}

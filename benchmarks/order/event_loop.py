@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.runtime.loop import new_event_loop
 
-T = TypeVar("T")
 
-
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(main)

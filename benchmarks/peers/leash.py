@@ -23,7 +23,7 @@ def birth(pid: int) -> str:
             # The second field is the program's name in parentheses and may hold
             # anything; the start time is the 20th field after it (proc(5)).
             return stat.read().rpartition(")")[2].split()[19]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return ""
 
 

@@ -147,7 +147,7 @@ class Probe:
         while True:
             try:
                 lane = await asyncio.wait_for(connect(self), GREETING_LIMIT_S)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 await asyncio.sleep(PROBE_EVERY_S)
                 continue
             try:

@@ -153,7 +153,7 @@ class Nats(ServerPeer):
         try:
             reply = self._api(0, f"STREAM.CREATE.{STREAM}", wanted)
             cluster = reply.get("cluster") or self._stream(0)["cluster"]
-        except (OSError, PeerError, KeyError):
+        except OSError, PeerError, KeyError:
             # There is no leader for a while after the servers have met.
             return False
         followers = cluster.get("replicas") or ()

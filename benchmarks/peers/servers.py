@@ -11,7 +11,7 @@ import shutil
 from abc import abstractmethod
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from benchmarks.peers.lane import Lane, Listener
 from benchmarks.peers.load import ClosedLoop, Probe
@@ -25,8 +25,6 @@ GAP_LIMIT_S = 60.0
 PROBE_WRITES = 1 << 40
 PROBE_PAYLOAD = b"v" * 100
 
-T = TypeVar("T")
-
 
 def event_loop() -> asyncio.AbstractEventLoop:
     """Give the fastest event loop there is: a peer must not look slow because its client is."""
@@ -37,7 +35,7 @@ def event_loop() -> asyncio.AbstractEventLoop:
     return uvloop.new_event_loop()
 
 
-def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_coroutine[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run to its end, in a loop of its own."""
     with asyncio.Runner(loop_factory=event_loop) as runner:
         return runner.run(coroutine)

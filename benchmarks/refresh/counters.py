@@ -19,7 +19,7 @@ class Counters(NamedTuple):
     reusing_reads: float
     kept_bytes: float
 
-    def reused_share(self, before: "Counters") -> float:
+    def reused_share(self, before: Counters) -> float:
         """Return the share of the rows read since `before` for which a kept result was used."""
         n_reused = self.rows_reused - before.rows_reused
         return n_reused / max(n_reused + self.rows_scanned - before.rows_scanned, 1)

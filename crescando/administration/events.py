@@ -268,7 +268,7 @@ class EventStream:
         refuse_reentry()
         try:
             return wait(self._steps(), self._timeout_s, what="the next event")
-        except (DeadlineError, ClosedError):
+        except DeadlineError, ClosedError:
             raise StopIteration from None
 
     def __aiter__(self) -> EventStream:
@@ -278,5 +278,5 @@ class EventStream:
         self._dispatcher.check_process()
         try:
             return await Awaited(wait_async(self._steps(), self._timeout_s, what=lambda: "the next event"))
-        except (DeadlineError, ClosedError):
+        except DeadlineError, ClosedError:
             raise StopAsyncIteration from None

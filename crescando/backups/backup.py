@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 import numpy as np
@@ -64,8 +64,6 @@ from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, Partition, TableSchema
 from crescando.session.store import Session
 from crescando.types import FULL_RING
-
-T = TypeVar("T")
 
 _FOLDER = f"{generation_path(1)}/backup"
 
@@ -172,7 +170,7 @@ def _order(store: Session, message: Restore) -> None:
     _result(store, _backend(store).order(message), "the change of the routing plug-in's state")
 
 
-def _result(store: Session, future: Future[T], what: str) -> T:
+def _result[T](store: Session, future: Future[T], what: str) -> T:
     return ControlHandle[T](store._dispatcher, future, lambda result: result, what).result()
 
 
@@ -454,7 +452,7 @@ def _load(
         load.commit([replace(receipt, supplied=tuple(x for x in receipt.supplied if x[0] not in saved))])
 
 
-def _retry_if_full(call: Callable[[], T]) -> T:
+def _retry_if_full[T](call: Callable[[], T]) -> T:
     deadline = None
     while True:
         try:

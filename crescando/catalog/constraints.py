@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Literal, TypeVar
+from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
@@ -247,9 +247,6 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-Declared = TypeVar("Declared", bound=Constraint | Index)
-
-
 def mentions(declared: Constraint | Index, column: str) -> bool:
     """Return whether a constraint or index is dropped together with a column of its table."""
     return column in (declared.index if isinstance(declared, Unique) else declared).columns
@@ -262,7 +259,9 @@ def expressions_of(declared: Constraint | Index) -> tuple[str, ...]:
     return (declared.expression,) if isinstance(declared, Check) else ()
 
 
-def with_expressions(declared: Declared, change: Callable[[str], str]) -> Declared:
+def with_expressions[Declared: Constraint | Index](
+    declared: Declared, change: Callable[[str], str]
+) -> Declared:
     """Return a constraint or index with a function applied to each of `expressions_of` it."""
     changes: dict[str, object] = {}
     if isinstance(declared, Check):
@@ -279,7 +278,9 @@ def renamed_in(sql: str, names: Mapping[str, str]) -> str:
     return _QUOTED.sub(lambda found: tokens.get(found[0], found[0]), sql)
 
 
-def with_columns_renamed(declared: Declared, names: Mapping[str, str]) -> Declared:
+def with_columns_renamed[Declared: Constraint | Index](
+    declared: Declared, names: Mapping[str, str]
+) -> Declared:
     """Return a constraint or index after columns of its own table have been renamed."""
     fields = {"columns", "included", "cleared"}.intersection(declared.__struct_fields__)
     lists = {field: tuple(names.get(x, x) for x in getattr(declared, field)) for field in fields}

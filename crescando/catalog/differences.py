@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import compress, count
 from operator import is_not
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 BLOCK_ITEMS = 64
 """Tuples of this many shared objects are compared faster than the interpreter visits a few."""
@@ -14,9 +14,6 @@ BLOCK_ITEMS = 64
 class _Identified(Protocol):
     @property
     def id(self) -> int: ...
-
-
-T = TypeVar("T", bound=_Identified)
 
 
 def differing(items: Sequence[object], others: Sequence[object]) -> list[int]:
@@ -32,12 +29,12 @@ def differing(items: Sequence[object], others: Sequence[object]) -> list[int]:
     return [*found, *range(n_common, len(items))]
 
 
-def difference(tables: Sequence[T], others: Sequence[T]) -> list[T]:
+def difference[T: _Identified](tables: Sequence[T], others: Sequence[T]) -> list[T]:
     """Return the tables that have no equal among `others`."""
     return changes(others, tables)[1]
 
 
-def changes(before: Sequence[T], after: Sequence[T]) -> tuple[list[T], list[T]]:
+def changes[T: _Identified](before: Sequence[T], after: Sequence[T]) -> tuple[list[T], list[T]]:
     """Return the definitions that only `before` has, and those that only `after` has."""
     indexes = [*differing(after, before), *range(len(after), len(before))]
     old, new = ({x[at].id: x[at] for at in indexes if at < len(x)} for x in (before, after))

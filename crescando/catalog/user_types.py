@@ -69,7 +69,7 @@ def enum_of(argument: str) -> EnumType | None:
     """Return the type with this `EnumType.argument`, or None if the string is not one."""
     try:
         return msgspec.json.decode(argument, type=EnumType)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
 
 

@@ -83,7 +83,7 @@ def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object
                 if field == r"\N"
                 else read(unescaped(field.encode()).decode() if "\\" in field else field)
             )
-        except (ValueError, KeyError, ArithmeticError, StatementError):
+        except ValueError, KeyError, ArithmeticError, StatementError:
             raise StatementError(
                 f"row {number} of COPY: {field!r:.80} does not fit column {name!r}", sqlstate="22P02"
             ) from None

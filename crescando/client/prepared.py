@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -46,8 +46,6 @@ from crescando.expressions.binder.template import Params, Prepared, Template, bi
 from crescando.expressions.parameters import Value
 from crescando.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
-
-H = TypeVar("H", bound=ReadHandle[Any] | WriteHandle)
 
 SCHEMA_ERRORS = (KeyUpdateError, TypeMismatchError, UnknownColumnError, UnknownTableError)
 """Errors that an outdated catalog can cause."""
@@ -130,7 +128,7 @@ def copied(argument: Any) -> Any:
     return dict(argument) if isinstance(argument, Mapping) else list(argument)
 
 
-class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False):
+class BoundOperation[H: ReadHandle[Any] | WriteHandle](msgspec.Struct, frozen=True, gc=False, eq=False):
     """A prepared statement with its values, for `Session.submit_many` or a write batch."""
 
     request: Request
@@ -145,7 +143,7 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
         return self.statement.again(self.params, catalog)
 
 
-class _CurrentPlan(msgspec.Struct, Generic[H], frozen=True):
+class _CurrentPlan[H: ReadHandle[Any] | WriteHandle](msgspec.Struct, frozen=True):
     """A prepared statement's plan, valid for one version of the catalog."""
 
     catalog: Catalog
@@ -155,7 +153,7 @@ class _CurrentPlan(msgspec.Struct, Generic[H], frozen=True):
 
 
 @former_arguments(desk="dispatcher")
-class PreparedStatement(Generic[H]):
+class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
     """A reusable statement, returned by the ``prepare_*`` methods of `Table`.
 
     Call it with parameter values to submit one operation, or use `many` for a batch. Both return handles,
@@ -312,7 +310,7 @@ def submit_once(
             written = partial(build, where, copied(assignments), *cached.options)
             origin = _Origin(origin.dispatcher, written, schema, origin.statement, origin.functions)
         request, handle = cached.prepared.request(params, constants), cached.handle
-    except (StatementError, Uncacheable):
+    except StatementError, Uncacheable:
         request = None
     if request is None:
         try:

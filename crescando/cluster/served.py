@@ -82,7 +82,7 @@ def served_url(directory: str | os.PathLike[str]) -> str | None:
     hint = "run this as the user of the program that serves it"
     try:
         file = path.open("r+", errors="replace")  # Also for writing, which fails on a read-only mount.
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise CredentialsError(str(directory), f"cannot access the store: {error.strerror}; {hint}") from None

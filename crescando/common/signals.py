@@ -18,7 +18,6 @@ from contextlib import suppress
 from functools import wraps
 from threading import get_ident
 from types import FrameType
-from typing import ParamSpec
 
 from crescando.common.threads import (
     CANNOT_WAIT,
@@ -31,8 +30,6 @@ from crescando.common.threads import (
     this_thread,
 )
 from crescando.errors import RefusedError
-
-P = ParamSpec("P")
 
 ENDING_S = 1.0
 """How long a handler waits for a method that `ends_work`."""
@@ -89,7 +86,7 @@ def has_interrupted(thread: int) -> bool:
     return any(_interrupted_frames(sys._current_frames()[thread]))
 
 
-def ends_work(method: Callable[P, None]) -> Callable[P, None]:
+def ends_work[**P](method: Callable[P, None]) -> Callable[P, None]:
     """Let a handler or finalizer call a method such as ``close`` or ``cancel``, whatever it has interrupted.
 
     If that is a call into the store, another thread runs the method, and may finish it later.

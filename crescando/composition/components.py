@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.plugin import ConsensusContext, create_member
@@ -29,8 +29,6 @@ from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.network import NetworkContext
 from crescando.types import ProcessId
-
-C = TypeVar("C", bound=Client)
 
 MulticastFactory = Callable[[ProcessId, tuple[ProcessId, ...]], Multicast]
 
@@ -184,7 +182,7 @@ def _transport(plugin: Plugin, context: NetworkContext) -> NetworkTransport:
     return transport
 
 
-def make_client(
+def make_client[C: Client](
     kind: type[C],
     me: ProcessId,
     config: StoreConfig,

@@ -6,7 +6,7 @@ I/O: its inputs are messages, connection events and the time, and the owning rou
 
 from __future__ import annotations
 
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -41,7 +41,7 @@ NO_BALLOT = Ballot(0, ProcessId("", "", 0))
 """A ballot lower than any that a member can use."""
 
 
-class BroadcastOutput(msgspec.Struct, Generic[V], eq=False):
+class BroadcastOutput[V](msgspec.Struct, eq=False):
     """The output of one turn of an atomic broadcast member.
 
     Attributes

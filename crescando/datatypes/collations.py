@@ -107,7 +107,7 @@ def collation_named(name: str) -> Collation | None:
                 return _built_in(is_full=locale == "PG_UNICODE_FAST")
             case "icu" | "icu-loose", [locale]:
                 return _of_icu(locale)._replace(is_loose=provider == LOOSE)
-    except (AttributeError, LookupError, OSError):
+    except AttributeError, LookupError, OSError:
         pass
     return None
 

@@ -45,5 +45,5 @@ def formats_of(constant: str) -> Formats:
     """Invert `Formats.encode`, or raise `DataError`."""
     try:
         return msgspec.json.decode(constant, type=Formats)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise DataError("22023", "the formats of a locale are invalid") from None

@@ -148,7 +148,7 @@ def top_level(document: str) -> Any:
     check_escapes(document)
     try:
         return _top_level(document)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         checked(document)
         return None
 

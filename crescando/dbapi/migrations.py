@@ -89,7 +89,7 @@ class CrescandoImpl(DefaultImpl):
         assert self.connection is not None
         try:
             return bool(self.connection.exec_driver_sql(f"SELECT {first} IS DISTINCT FROM {second}").scalar())
-        except (exc.DataError, exc.ProgrammingError, exc.NotSupportedError):
+        except exc.DataError, exc.ProgrammingError, exc.NotSupportedError:
             return True
 
     def _compare_identity_default(self, metadata_identity: Any, inspector_identity: Any) -> Any:

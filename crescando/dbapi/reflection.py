@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import exc
 from sqlalchemy.engine import default
@@ -24,8 +24,6 @@ COUNTER_TABLE = "crescando_sequences"
 """The dialect's own table, which is not listed; see `sequences`."""
 
 _INDEX_KEY = re.compile(r'"((?:[^"]|"")*)"( ASC| DESC)?( NULLS FIRST| NULLS LAST)?', re.IGNORECASE)
-
-T = TypeVar("T", Check, ForeignKey, Unique)
 
 
 class ReflectingDialect(default.DefaultDialect):
@@ -201,7 +199,7 @@ def _column(column: ColumnDef) -> dict[str, Any]:
     return found
 
 
-def _constraints(table: TableSchema, kind: type[T]) -> list[T]:
+def _constraints[T: (Check, ForeignKey, Unique)](table: TableSchema, kind: type[T]) -> list[T]:
     return sorted((each for each in table.constraints if isinstance(each, kind)), key=lambda each: each.name)
 
 

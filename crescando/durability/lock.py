@@ -170,7 +170,7 @@ class DirectoryLock:
         for path, identity in self._identities.items():
             try:
                 status = path.stat()
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise replaced(self.root) from None
             except OSError as error:
                 raise unwritable(str(self.root), error) from error

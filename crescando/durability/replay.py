@@ -121,7 +121,7 @@ def _cost(shape: Shape, tables: Mapping[int, TableSchema], known: dict[bytes, in
         )
         try:
             is_small = not computes_strings and make_plan(shape, tables[shape.table]).fixes_key
-        except (KeyError, StaleShape, StatementError):  # The engine reports these.
+        except KeyError, StaleShape, StatementError:  # The engine reports these.
             is_small = False
         known[key] = KEYED_ROWS if is_small else BATCH_ROWS
     return known[key]

@@ -11,10 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
-V = TypeVar("V")
+from typing import Any, Protocol
 
 UNCLAIMED_BYTES = 1 << 18
 """Callers need not claim up to this much, so short statements pay nothing."""
@@ -48,7 +45,7 @@ IS_DIVISIBLE: ContextVar[bool] = ContextVar("IS_DIVISIBLE", default=False)
 """Whether the caller handles `BatchTooLargeError`."""
 
 
-def call_with(variable: ContextVar[V], value: V, work: Callable[..., T], *arguments: Any) -> T:
+def call_with[V, T](variable: ContextVar[V], value: V, work: Callable[..., T], *arguments: Any) -> T:
     """Call a function while one of these variables has a value.
 
     A ``with`` block would not do: a `KeyboardInterrupt` on entry or exit would leave the value in place.
@@ -61,7 +58,7 @@ def call_with(variable: ContextVar[V], value: V, work: Callable[..., T], *argume
         variable.set(outer)
 
 
-def unguarded(work: Callable[..., T], *arguments: Any) -> T:
+def unguarded[T](work: Callable[..., T], *arguments: Any) -> T:
     """Call a function that the guard of the caller must not stop."""
     return call_with(GUARD, None, work, *arguments)
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 import msgspec
 import numpy as np
@@ -101,11 +101,7 @@ class _HasSchema(Protocol):
     schema: TableSchema
 
 
-T = TypeVar("T", bound=_HasSchema)
-C = TypeVar("C", bound=StepCounts)
-
-
-class LoadExecutor(ABC, Generic[T, C]):
+class LoadExecutor[T: _HasSchema, C: StepCounts](ABC):
     """The bulk loads of one engine. `tables` is the engine's live mapping from table id to table."""
 
     def __init__(self, tables: dict[int, T], counts_type: type[C]) -> None:

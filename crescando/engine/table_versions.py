@@ -9,7 +9,6 @@ from __future__ import annotations
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
 
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, Interleaved
@@ -30,10 +29,7 @@ class TableVersion(ABC):
         """Free the snapshot, since no pin refers to it any longer."""
 
 
-V = TypeVar("V", bound=TableVersion)
-
-
-class TableVersions(Generic[V]):
+class TableVersions[V: TableVersion]:
     """The versions of one engine's tables. References are weak, so a pin that is dropped retains nothing.
 
     Attributes

@@ -636,7 +636,7 @@ def data_type(kind: DataType | str) -> DataType:
         return kind
     try:
         return DataType(kind.lower().replace(" ", ""))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         names = (x.value for x, own in TYPES.items() if not (x.precision or own.element))
         known = ", ".join([*names, "decimal(precision,scale)", "and arrays such as int32[]"])
         raise TypeMismatchError(f"{kind!r} is not a type; the types are {known}", sqlstate="42704") from None

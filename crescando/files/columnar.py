@@ -227,7 +227,7 @@ class ColumnarInput:
             except pa.ArrowNotImplementedError:
                 problem = f"{array.type} cannot become {kind.value}; check --type, or omit it with --ignore"
                 raise FileError(problem, column=name) from None
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 row = first_failure(cast, array)
                 problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
                 raise FileError(problem, int(batch.lines[row]), name) from None

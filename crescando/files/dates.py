@@ -80,7 +80,7 @@ def recognize(strings: Any, pattern: str | None) -> tuple[dict[str, Indices], In
         try:
             names, moments = _parse_as(string, pattern) if pattern else _parse(string)
             micros[:, index] = [_micros(moment) for moment in moments]
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             # One failure decides the column's type; a few more show whether it is an outlier.
             if (n_failed := n_failed + 1) > _FAILURES_MAX:
                 break

@@ -67,7 +67,7 @@ class DeclaredStrings:
             try:
                 instant = dates.localize(np.array([microseconds(local)]), timezone)
                 return elements.to_string(DataType.TIMESTAMP, int(instant[0]))
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 raise self._message(row, f"is not one instant in {timezone}; add its UTC offset") from None
 
         with suppress(DataError, TypeMismatchError):

@@ -69,7 +69,7 @@ class JsonReader:
             table = arrow_json.read_json(pa.BufferReader(data), options, strict)
             table.validate(full=True)
             columns = {name: _typed_cells(table[name].combine_chunks()) for name in table.column_names}
-        except (pa.ArrowException, UnicodeError):
+        except pa.ArrowException, UnicodeError:
             return None
         if len(table) != count_lines(data):
             return None
@@ -159,7 +159,7 @@ def decode(string: str, start: int) -> tuple[Any, int]:
         value, end = _DECODER.raw_decode(string, start)
         if _SURROGATE.search(string, start, end):
             _ENCODER.encode(value)  # Rejects a lone surrogate.
-    except (UnicodeError, RecursionError):
+    except UnicodeError, RecursionError:
         raise FileError("the object has invalid Unicode or is nested too deeply; repair it") from None
     return value, end
 

@@ -75,7 +75,7 @@ class JsonCursor:
             while comma := _COMMA.match(text, self._at):
                 try:
                     value, end = decode(text, comma.end())
-                except (json.JSONDecodeError, FileError):
+                except json.JSONDecodeError, FileError:
                     break
                 if end >= limit:
                     break

@@ -346,11 +346,11 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
         try:
             if value is not None:
                 check(value)
-        except (LookupError, ValueError, TypeError, OSError, re.error):
+        except LookupError, ValueError, TypeError, OSError, re.error:
             raise FileError(f"--{option} {value!r} is not valid; an example is {example}") from None
 
 
-def _prefetched(batches: Iterator[RowBatch]) -> Generator[RowBatch, None, None]:
+def _prefetched(batches: Iterator[RowBatch]) -> Generator[RowBatch]:
     """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
     reader = WorkerPool(1, "crescando-file")
 

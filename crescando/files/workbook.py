@@ -153,7 +153,7 @@ class SheetReader:
 def _reading() -> Iterator[None]:
     try:
         yield
-    except (FileError, MemoryError):
+    except FileError, MemoryError:
         raise
     except Exception as error:  # The ZIP and XML parsers raise many kinds of errors.
         raise FileError(f"the file is truncated, damaged or not an .xlsx workbook ({error})") from error

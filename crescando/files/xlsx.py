@@ -167,7 +167,7 @@ class Workbook:
             )
             try:
                 return _temporal(from_excel(value, self._epoch, timedelta=is_duration), kind), "string"
-            except (OverflowError, ValueError):
+            except OverflowError, ValueError:
                 return "#VALUE!", "error"
         if isinstance(value, float) and value.is_integer() and abs(value) < 1e15:
             value = int(value)

@@ -257,7 +257,7 @@ def command_consensus(file: ClusterFile, credentials: FileCredentials, words: tu
     raise CrescandoError(next(reasons, "no responding router can run the command; see: crescando status"))
 
 
-def as_client(
+def as_client[T](
     file: ClusterFile,
     credentials: FileCredentials,
     work: Callable[[NodeClient, NetworkTransport], Awaitable[T]],

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from heapq import heapify, heapreplace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,8 +23,6 @@ from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SnapshotExpiredError, SpecError, UnknownTableError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
-
-T = TypeVar("T")
 
 PART_BYTES = 128 << 20
 """Target size of a part if the user does not specify their number."""
@@ -437,7 +435,7 @@ _REPLICAS = msgspec.msgpack.Decoder(tuple[PinId, float, list[tuple[ProcessId, Pi
 _PARTS = msgspec.msgpack.Decoder(PinnedPart)
 
 
-def _decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
+def _decoded[T](decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:

@@ -963,7 +963,7 @@ class Executor:
                 return stream.read_all()
         except QueryMemoryError:
             raise
-        except (ReadLostError, ReadFailedError):
+        except ReadLostError, ReadFailedError:
             pass  # An ordinary read needs no snapshot, and finds the failing row with the smallest key.
         return plan.run(run, params)
 

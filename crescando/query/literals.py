@@ -97,7 +97,7 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
             elif level.clause in _LIFTED and not level.is_fixed:
                 fragments += text[at : part.start(kind)], _LITERAL.sub(replace, part[kind])
                 at = part.end()
-    except (StatementError, UnicodeError):
+    except StatementError, UnicodeError:
         return None
     return ("".join(fragments) + text[at:], tuple(values)) if values else None
 
@@ -110,7 +110,7 @@ def _lift_row(text: str) -> tuple[str, tuple[object, ...]] | None:
         for cell in re.compile(_CELL).finditer(text, start, stop):
             cells.append("?" if cell["literal"] else cell[0].strip())
             values += [_value(cell["literal"])] if cell["literal"] else []
-    except (StatementError, UnicodeError):
+    except StatementError, UnicodeError:
         return None
     return (text[:start] + ", ".join(cells) + text[stop - 1 :], tuple(values)) if values else None
 

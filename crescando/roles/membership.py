@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,8 +21,6 @@ from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.control import Join, Leave, encode_message
 from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 
-C = TypeVar("C", bound=Config)
-
 
 def submit_config(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
     """Submit a configuration message and return its number."""
@@ -32,7 +30,7 @@ def submit_config(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> 
     return number
 
 
-class ConfigFollower(Generic[C]):
+class ConfigFollower[C: Config]:
     """A process's copy of the Config, updated by each delivered configuration message.
 
     `config` is the initial Config, or None for a process that joins later.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Protocol, Self, TypeVar, cast, runtime_checkable
+from typing import Any, Protocol, Self, cast, runtime_checkable
 
 import msgspec
 import numpy as np
@@ -173,10 +173,7 @@ def destset(config: Config, message: Message) -> Route:
         return _error_refusal(config, error)
 
 
-C = TypeVar("C", bound=Config)
-
-
-def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | Refusal:
+def transition[C: Config](config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | Refusal:
     """Apply an admitted configuration message. Plug-in errors become refusals.
 
     Returns

@@ -585,5 +585,5 @@ def decode_control(payload: bytes) -> ControlMessage | None:
     """Decode a payload; None if it is malformed or belongs to one particular Config."""
     try:
         return _DECODER.decode(payload)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None

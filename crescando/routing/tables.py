@@ -437,7 +437,7 @@ class TableConfig:
         sender = message.sender
         try:
             body = _BODIES.decode(message.payload)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             body = None
         match body:
             case Join(process):

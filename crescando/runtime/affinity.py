@@ -24,7 +24,7 @@ def _load_getcpu() -> Callable[[], int] | None:
 
         # PyDLL keeps the GIL, since the call is shorter than releasing it.
         getcpu: Callable[[], int] = ctypes.PyDLL(None).sched_getcpu
-    except (ImportError, AttributeError, OSError):
+    except ImportError, AttributeError, OSError:
         return None
     return getcpu
 

@@ -36,7 +36,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         # libuv aborts the process if one of its descriptors has the number of a closed standard stream.
         for descriptor in range(3):
             os.fstat(descriptor)
-    except (ImportError, OSError, RuntimeError):  # The last is raised once the main thread has returned.
+    except ImportError, OSError, RuntimeError:  # The last is raised once the main thread has returned.
         standard = asyncio.new_event_loop()
         with suppress(AttributeError):  # The application's policy may have chosen another implementation.
             standard.time = time.monotonic  # type: ignore[method-assign]  # See `common.clock`.

@@ -12,7 +12,7 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from queue import SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from crescando.common.clock import time
 from crescando.common.threads import StoreThread
@@ -34,7 +34,7 @@ def other_threads_s() -> float:
     return time.process_time() - time.thread_time()
 
 
-def run_within(n_threads: int, work: Callable[[], T]) -> T:
+def run_within[T](n_threads: int, work: Callable[[], T]) -> T:
     """Call `work`, for which a `HelperPool` has at most `n_threads`, because other scans occupy the rest."""
     _local.n_threads = n_threads
     try:
@@ -161,7 +161,7 @@ def _stop_helpers(jobs: SimpleQueue[_Job[Any] | None], n_helpers: int) -> None:
         jobs.put(None)
 
 
-class _Job(Generic[T]):
+class _Job[T]:
     """A list of tasks that several threads claim one at a time."""
 
     def __init__(self, tasks: Sequence[Callable[[], T]]) -> None:

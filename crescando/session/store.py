@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import msgspec
 
@@ -76,7 +76,6 @@ if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
     from crescando.transactions.locks.advisory import AdvisoryLocks
 
-C = TypeVar("C")
 T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 10.0
@@ -1248,7 +1247,7 @@ class _Subsession(Session):
         return f"<subsession of {self.name!r}{', closed' if self.is_closed else ''}>"
 
 
-class Store(Session, Generic[C]):
+class Store[C](Session):
     """An open store, returned by `crescando.open` and `crescando.connect`.
 
     A store is itself a `Session`, and opens further ones with `session`. Use it as a context manager or

@@ -12,11 +12,9 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import msgpack
-
-T = TypeVar("T")
 
 _STATE = ".crescando"
 
@@ -102,7 +100,7 @@ def forget(key: str) -> Any:
     return value
 
 
-def once(key: str, compute: Callable[[], T]) -> T:
+def once[T](key: str, compute: Callable[[], T]) -> T:
     """Return the first value computed for a key on the driver's host; outside Spark, always compute it.
 
     The value must be plain data.

@@ -289,7 +289,7 @@ def _parallelism(spark: SparkSession) -> int | None:
     """Return the application's default parallelism; None under Spark Connect, which does not report it."""
     try:
         return spark.sparkContext.defaultParallelism
-    except (AttributeError, NotImplementedError):  # The latter in Spark 3.5.
+    except AttributeError, NotImplementedError:  # The latter in Spark 3.5.
         return None
 
 

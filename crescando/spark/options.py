@@ -125,7 +125,7 @@ class WriteOptions:
 def _seconds(name: str, text: object) -> float:
     try:
         seconds = float(text)  # type: ignore[arg-type]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         seconds = -1.0
     if not 0 < seconds < float("inf"):
         raise SpecError(f"option {name} must be a positive number of seconds, not {text!r}")

@@ -97,7 +97,7 @@ class QueryPartition:
             sql, params = self.selection.statement(self.relation)
             return snapshot.clock.run(partial(pinned.sql, sql, params, timeout_s=snapshot.timeout_s))
 
-    def pages(self) -> Generator[Answer, None, None]:
+    def pages(self) -> Generator[Answer]:
         """Run the query and yield its pages."""
         snapshot = Snapshot.decode(self.snapshot)
         with snapshot.opened() as pinned:

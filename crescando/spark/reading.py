@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 from math import ceil
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,8 +35,6 @@ from crescando.spark.key_order import Bound, KeyOrder, bounds_of, decode_bounds,
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Snapshot, check_where, explained_expiry
 from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier releases have it here.
-
-T = TypeVar("T")
 
 TASK_BYTES_MIN = 4 << 20
 """A table gets a partition for each of Spark's cores only if each has this size."""
@@ -243,6 +241,6 @@ class TableSource:
         return connect("and", *conditions) if conditions else None
 
 
-def _rotated(items: Sequence[T], steps: int) -> list[T]:
+def _rotated[T](items: Sequence[T], steps: int) -> list[T]:
     first = steps % len(items)
     return [*items[first:], *items[:first]]

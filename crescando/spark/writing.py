@@ -190,7 +190,7 @@ def _add_columns(
     for column in added:
         try:
             store.table(table).add_column(column.name, column.type, timeout_s=timeout_s)
-        except (RefusedError, StatementError):
+        except RefusedError, StatementError:
             # A concurrent job may have added it.
             if column.name not in store.table_nowait(table).result(timeout_s).schema.column_names:
                 raise

@@ -45,7 +45,7 @@ ACTUAL = Clock()
 CLOCK = ContextVar("clock", default=ACTUAL)
 
 
-def carried(function: Callable[[], T]) -> Callable[[], T]:
+def carried[T](function: Callable[[], T]) -> Callable[[], T]:
     """Make a function keep the current clock when it runs later, or in another thread."""
     return partial(CLOCK.get().run, function)
 

@@ -512,7 +512,7 @@ def parse_datetime(text: str, *, keeps_zone: bool = False) -> dt.datetime:
                 f"{day}T{found['hour'] or 0:0>2}{found['rest'] or ':00'}{zone}"
             )
             return parsed.astimezone(dt.UTC) if zone and not keeps_zone else parsed
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             pass  # Reported below.
     raise TypeMismatchError(
         f"the string {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime",

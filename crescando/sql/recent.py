@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Hashable
 from threading import Lock
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 UNUSED_MAX = 320
 """The entries that a cache keeps although they have not been used again."""
@@ -47,7 +44,7 @@ class Probation:
             return oldest
 
 
-class RecentCache(Generic[T]):
+class RecentCache[T]:
     """Evicts the least recently used entries while their total weight exceeds a limit. It is thread-safe."""
 
     def __init__(self, weight_max: int) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import locked_table
@@ -35,7 +35,6 @@ from crescando.transactions.mode import DEFAULT_MODE, Mode
 if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
 
-T = TypeVar("T")
 
 BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
 """Upper bound of the random backoff after the first conflict, and the limit up to which it doubles."""
@@ -161,7 +160,7 @@ class RetryPolicy:
         yield self._home.unordered.backend.refresh_catalog()
 
 
-def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
+def finish[T](dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Block on the steps that end a transaction, and roll it back unless its commit was sent."""
     try:
         # A commit may lead the round of other transactions.
@@ -178,7 +177,7 @@ def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float)
             raise
 
 
-async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
+async def finish_async[T](dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Like `finish`, but awaitable."""
     try:
         # A task that is cancelled while it runs, as by Ctrl-C, would otherwise learn that after its commit.
@@ -191,7 +190,7 @@ async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeo
         dispatcher.rollback()
 
 
-def retrying(
+def retrying[T](
     home: Dispatcher,
     function: Callable[[TransactionDispatcher], T],
     timeout_s: float,
@@ -218,7 +217,7 @@ def retrying(
             dispatcher.rollback()
 
 
-async def retrying_async(
+async def retrying_async[T](
     home: Dispatcher,
     function: Callable[[TransactionDispatcher], Awaitable[T]],
     timeout_s: float,

@@ -186,7 +186,7 @@ class StatementRunner:
                 if not (overlay.layout.key_indices or overlay.is_used):
                     yield from self._work.confirm(overlay.layout.schema)
                 outcome = yield from plan.run(overlay, request, self._work, supplied)
-        except (SchemaChanged, RefusedError, RowsRejectedError):
+        except SchemaChanged, RefusedError, RowsRejectedError:
             return request
         finally:
             if outcome is None:

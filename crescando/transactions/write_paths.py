@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.execution.batches import rows_of
@@ -23,8 +23,6 @@ from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
-
-T = TypeVar("T")
 
 OWN_ROWS = 256
 """A transaction loads a larger query result into a table that it has created, since that needs no fork."""
@@ -168,7 +166,7 @@ def _rows_max(facts: WriteFacts) -> int:
             return preparing.LARGE_ROWS - 1
 
 
-def follow_routes(facts: WriteFacts, attempt: Callable[[Choice], Steps[T]]) -> Steps[T]:
+def follow_routes[T](facts: WriteFacts, attempt: Callable[[Choice], Steps[T]]) -> Steps[T]:
     """Run the `attempt` of each chosen route, until one takes the statement.
 
     If staging declines because of an error, that is reported unless the statement fits another route.
@@ -204,7 +202,7 @@ def _after_excess(facts: WriteFacts, choice: Choice, error: TransactionTooLargeE
     return replace(facts, fits_message=False)
 
 
-def run_routes(facts: WriteFacts, attempt: Callable[[Choice], T]) -> T:
+def run_routes[T](facts: WriteFacts, attempt: Callable[[Choice], T]) -> T:
     """Like `follow_routes`, for an `attempt` that blocks."""
 
     def steps(choice: Choice) -> Steps[T]:

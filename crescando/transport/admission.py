@@ -9,11 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from crescando.transport.handshake import SocketLimits
-
-C = TypeVar("C")
 
 HALF_OPEN_DIVISOR, CLIENTS_DIVISOR = 4, 2
 """Half-open connections may use a quarter of the open-file limit and clients half.
@@ -30,7 +27,7 @@ def files_max() -> int:
     return soft if soft != resource.RLIM_INFINITY else 1 << 20
 
 
-class HalfOpenLimiter(Generic[C]):
+class HalfOpenLimiter[C]:
     """Limits half-open connections, in total and per address; `abort` closes an evicted one."""
 
     def __init__(self, n_max: int, n_per_address_max: int, abort: Callable[[C], None]) -> None:
@@ -70,7 +67,7 @@ class HalfOpenLimiter(Generic[C]):
         self._abort(connection)
 
 
-class ConnectionLimiter(Generic[C]):
+class ConnectionLimiter[C]:
     """Limits accepted connections, per certificate and for all clients. `n_files` is the open-file limit."""
 
     def __init__(self, limits: SocketLimits, n_files: int) -> None:

@@ -9,7 +9,6 @@ import hashlib
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -176,7 +175,6 @@ class _VersionPrefix(msgspec.Struct, frozen=True, array_like=True):
 
 
 HandshakeMessage = Hello | Welcome | Refuse | Who | Here
-W = TypeVar("W", Hello, Welcome, Refuse, Who, Here)
 
 _DECODERS: dict[type, msgspec.msgpack.Decoder[HandshakeMessage]] = {
     kind: msgspec.msgpack.Decoder(kind) for kind in (Hello, Welcome, Refuse, Who, Here)
@@ -188,7 +186,7 @@ def encode_handshake(message: HandshakeMessage) -> bytes:
     return msgspec.msgpack.encode(message)
 
 
-def decode_handshake(kind: type[W], body: bytes) -> W:
+def decode_handshake[W: (Hello, Welcome, Refuse, Who, Here)](kind: type[W], body: bytes) -> W:
     """Decode a handshake message.
 
     Raises `RemoteProtocolError` if it is malformed, has another version or contains an invalid process name.

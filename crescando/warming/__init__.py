@@ -83,7 +83,7 @@ def _load_cached(directory: Path | None = None) -> bool:
         return False
     try:
         _activate(cache.linked_folder(directory or folder()))
-    except (ImportError, RuntimeError):  # Not linked yet, a file system that forbids execution, or no home.
+    except ImportError, RuntimeError:  # Not linked yet, a file system that forbids execution, or no home.
         return False
     return True
 

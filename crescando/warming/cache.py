@@ -163,7 +163,7 @@ def _read_manifest(directory: Path) -> tuple[str, int | None, dict[str, int]]:
         manifest = json.loads((directory / _READY).read_bytes())
         checksums = {Path(name).name: each for name, each in manifest["files"].items()}
         return manifest["key"], None if (n := manifest.get("modules")) is None else int(n), checksums
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return "", 0, {}
 
 

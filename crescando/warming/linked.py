@@ -44,7 +44,7 @@ def why_unusable(folder: Path) -> str | None:
                 return f"{name} is damaged"
     except OSError as error:
         return f"cannot read {error.filename}: {error.strerror}"
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return f"{_MANIFEST} is damaged"
     return None
 

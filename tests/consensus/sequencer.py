@@ -1,16 +1,12 @@
 """A minimal consensus plug-in: the first router leads for ever and commits what a majority has stored."""
 
-from typing import Generic, TypeVar
-
 import msgspec
 
 from crescando.consensus import Ballot, BroadcastOutput, Declaration
 from crescando.types import ProcessId
 
-V = TypeVar("V")
 
-
-class Append(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="sequencer.append"):
+class Append[V](msgspec.Struct, frozen=True, array_like=True, tag="sequencer.append"):
     leader: ProcessId
     start: int
     values: tuple[V, ...]

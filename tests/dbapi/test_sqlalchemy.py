@@ -346,7 +346,7 @@ class Shelf(Base):
     __tablename__ = "shelf"
     id: orm.Mapped[int] = orm.mapped_column("shelf no", primary_key=True)
     label: orm.Mapped[str]
-    items: orm.Mapped[list["Item"]] = orm.relationship(back_populates="shelf", cascade="all, delete-orphan")
+    items: orm.Mapped[list[Item]] = orm.relationship(back_populates="shelf", cascade="all, delete-orphan")
 
 
 class Item(Base):

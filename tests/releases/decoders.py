@@ -74,7 +74,7 @@ def _evaluated(file, expression):
     module = import_module(".".join(("crescando", *file.with_suffix("").parts)).removesuffix(".__init__"))
     try:
         return eval(expression, vars(module))
-    except (NameError, SyntaxError):
+    except NameError, SyntaxError:
         raise UnknownDecoderError(
             f"{file} has a decoder of the unknown type {expression!r}; use a type that is visible at the top "
             "of the module, or list the decoder in INDIRECT in tests/releases/decoders.py"

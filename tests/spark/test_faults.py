@@ -99,7 +99,7 @@ def _kill_the_others() -> None:
         if path.name.isdigit() and int(path.name) != me:
             try:
                 parent = int((path / "stat").read_text().rpartition(")")[2].split()[1])
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
             if parent == os.getppid():
                 os.kill(int(path.name), signal.SIGKILL)

@@ -322,7 +322,7 @@ def test_savepoints_agree_with_sqlite(seed):
     def run(execute, text):
         try:
             result = execute(text)
-        except (sqlite3.Error, errors.RowsRejectedError, errors.UnknownSavepointError):
+        except sqlite3.Error, errors.RowsRejectedError, errors.UnknownSavepointError:
             return "error"
         return sorted(result) if text.startswith("SELECT") else None
 

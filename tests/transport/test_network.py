@@ -34,7 +34,7 @@ def ignore(original, *arguments):
 def swallow(original, *arguments):
     try:
         return original(*arguments)
-    except (ValueError, RemoteProtocolError):
+    except ValueError, RemoteProtocolError:
         return None
 
 

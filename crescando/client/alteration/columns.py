@@ -55,7 +55,7 @@ def fill_in_storage(
     shape = replace(prepared.shape, table=copy.id, schema_version=copy.version)
     try:
         outcome: WriteOutcome = change.send(replace(prepared, shape=shape, schema=copy))
-    except (StatementError, SchemaChanged):
+    except StatementError, SchemaChanged:
         return False  # A transaction's tables can have another layout in storage than in its own catalog.
     for count in outcome.counts:
         if count.rejection is not None:

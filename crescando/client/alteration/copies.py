@@ -89,7 +89,7 @@ def _shares(
         ranges = np.searchsorted(np.array(lows, np.uint64), place_rows(new, [key.name], page), "right") - 1
         counts += np.bincount(ranges, minlength=len(lows))
     shares: dict[ProcessId, float] = defaultdict(float)
-    for low, share in zip(lows, (counts / max(counts.sum(), 1)).tolist(), strict=True):
+    for low, share in zip(lows, (counts / max(int(counts.sum()), 1)).tolist(), strict=True):
         for process in change.result(change.backend.ring_members((KeyRange(low, low),))):
             shares[process] += share
     return shares

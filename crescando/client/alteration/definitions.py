@@ -52,7 +52,7 @@ def _stored(check: Constraint, schema: TableSchema) -> Constraint:
         if isinstance(check, Check):
             return replace(check, expression=canonical_check(check.expression, schema))
         return canonical_unique(check, schema) if isinstance(check, Unique) else check
-    except (SpecError, StatementError):
+    except SpecError, StatementError:
         if check.is_enforced:
             raise
         return check  # It is only recorded, so it may use what the store cannot evaluate.

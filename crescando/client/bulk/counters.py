@@ -87,5 +87,5 @@ class LoadCounters:
             backend.submit_batch((request,), (pending,))
             yield pending
             return rows_answer()(pending.result())._columns[0]
-        except (CrescandoError, SchemaChanged):
+        except CrescandoError, SchemaChanged:
             return None

@@ -350,7 +350,7 @@ class Load:
         if self._outcome is None and not self._is_ended:
             try:
                 self.abort()
-            except (ClosedError, OperationError):
+            except ClosedError, OperationError:
                 # Do not mask the block's own error; the lease will end the load.
                 if error is None:
                     raise
@@ -495,7 +495,7 @@ class Load:
                 yield from require_evaluable(self._dispatcher.unordered, self._plan.replace_where, table)
             if self._plan.fetched:
                 commit = yield from self._counted(self._verified(commit, receipts, tables))
-        except (RowsRejectedError, ConflictError, LoadGoneError, ReplaceConflictError, FailedPredicateError):
+        except RowsRejectedError, ConflictError, LoadGoneError, ReplaceConflictError, FailedPredicateError:
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()

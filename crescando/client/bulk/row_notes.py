@@ -42,6 +42,7 @@ def decode_notes(chunks: Sequence[bytes], places: I64, types: Sequence[DataType]
         try:
             encoded = _DECODER.decode(zlib.decompress(chunks[places[start] >> 32]))
             for values, data in zip(found, encoded, strict=True):
+                of_chunk: np.ndarray
                 if values.dtype == np.bool_:
                     of_chunk = np.unpackbits(np.frombuffer(data, np.uint8))
                 else:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -51,7 +51,7 @@ PENDING = object()
 """Stands for a result that is not available yet."""
 
 
-class _Handle(Generic[T]):
+class _Handle[T]:
     """Blocking and awaitable waits for the `_steps` that a subclass defines."""
 
     __slots__ = ()
@@ -215,7 +215,7 @@ class StepsHandle(_Handle[T]):
         return self._first is None or self._first.done()
 
 
-class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
+class ReadHandle[T](_Handle[T], msgspec.Struct, gc=False, eq=False):
     """A submitted read. Call `result` or await the handle."""
 
     _dispatcher: Dispatcher
@@ -618,7 +618,7 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
 TransactionHandle = WriteBatchHandle
 
 
-def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
+def _all_parts[V](parts: Iterable[Steps[V]]) -> Steps[list[V]]:
     """Wait for every operation of a write; raise the most relevant error, with the `applied` of the whole."""
     results: list[V] = []
     errors: list[OperationError] = []

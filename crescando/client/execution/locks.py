@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -52,7 +52,6 @@ _SENDER = ProcessId("", "")
 CHECK_S = 0.05
 """How often a wait for a lock checks whether its statement was cancelled."""
 
-T = TypeVar("T")
 
 Locked = dict[str, TableSchema]
 
@@ -106,7 +105,7 @@ def await_unlocked(table: TableSchema) -> None:
         interruptibly(for_table(table))
 
 
-def interruptibly(
+def interruptibly[T](
     steps: Steps[T], check: Callable[[], None] | None = None, flush: Callable[[], None] | None = None
 ) -> T:
     """Block until steps are done or `check` raises; by default, that of the current SQL statement.

@@ -158,7 +158,7 @@ class Subscription:
             resumed = int(position), bytes.fromhex(lease)
             if not (0 <= resumed[0] < 1 << 63 and 0 < len(resumed[1]) <= 16):
                 raise ValueError
-        except (AttributeError, TypeError, ValueError):
+        except AttributeError, TypeError, ValueError:
             raise StatementError(f"after must be the token of a batch or a feed, not {token!r:.80}") from None
         if is_by_stored_key(token) and self.key != self.schema.primary_key:
             self.by_stored_key = True

@@ -129,7 +129,7 @@ class Tap:
                     continue
                 try:
                     pause_s = yield from self._round(members, is_full)
-                except (SchemaChanged, OperationError):
+                except SchemaChanged, OperationError:
                     pause_s, is_full, self._is_woken = RETRY_S, True, True
                     yield self._dispatcher.backend.refresh_catalog()
                 if is_full:

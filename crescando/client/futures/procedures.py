@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial, wraps
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.workers import WorkerPool
@@ -23,11 +23,8 @@ from crescando.common.logs import flush_logs
 from crescando.common.signals import refuse_blocking, refuse_reentry
 from crescando.common.threads import Future, is_main_thread, this_thread
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class _Procedure(Generic[T]):
+class _Procedure[T]:
     """One call, and the interrupt that is due to it."""
 
     def __init__(self, function: Callable[[], T], must_finish: bool) -> None:
@@ -83,7 +80,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=cleanups.clear)
 
 
-def run_procedure(
+def run_procedure[T](
     function: Callable[[], T], cancel: Callable[[], object] | None = None, *, must_finish: bool = False
 ) -> T:
     """Return the result of a function that an interrupt may stop only while it waits for the store.
@@ -114,7 +111,7 @@ def run_procedure(
         del outcome  # It would form a reference cycle with the traceback.
 
 
-def procedure(function: Callable[P, T]) -> Callable[P, T]:
+def procedure[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Make every call of a blocking function go through `run_procedure`."""
 
     @wraps(function)

@@ -13,15 +13,12 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from crescando.common.threads import Future, new_mutex
 from crescando.engine.guard import GUARD, unguarded
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 class Waitable(Protocol):
@@ -48,7 +45,7 @@ CALLBACK_LOCK = fork_safe_lock()
 """Guards the callbacks of all promises; never held while one runs."""
 
 
-class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
+class Promise[T](msgspec.Struct, gc=False, eq=False, kw_only=True):
     """A value or error that becomes available once."""
 
     # Not tracked by the GC, which would repeatedly traverse all operations in flight. The only reference
@@ -144,7 +141,7 @@ def fail(future: Future[Any] | Promise[Any], error: Exception) -> None:
         future.set_exception(error)
 
 
-def then(future: Future[T], transform: Callable[[T], V]) -> Future[V]:
+def then[T, V](future: Future[T], transform: Callable[[T], V]) -> Future[V]:
     """Return a future of ``transform(future.result())``, or of that future's error."""
     done: Future[V] = Future()
 

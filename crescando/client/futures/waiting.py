@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from threading import TIMEOUT_MAX, Lock
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from crescando.client.futures import procedures
 from crescando.client.futures.eventloop import current_waits
@@ -93,7 +93,7 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     return seconds
 
 
-def result_steps(future: Future[T] | Promise[T]) -> Steps[T]:
+def result_steps[T](future: Future[T] | Promise[T]) -> Steps[T]:
     """Wait for a request, and return its result."""
     yield future
     return future.result()
@@ -104,7 +104,7 @@ def completion_steps(*awaited: Waitable) -> Steps[None]:
     yield from awaited
 
 
-def together(concurrent: Sequence[Steps[T]]) -> Steps[list[T]]:
+def together[T](concurrent: Sequence[Steps[T]]) -> Steps[list[T]]:
     """Run several steps so that their waits overlap, and return their results."""
     running, results, awaited = dict(enumerate(concurrent)), dict[int, T](), dict[int, Waitable]()
     try:
@@ -123,7 +123,7 @@ def together(concurrent: Sequence[Steps[T]]) -> Steps[list[T]]:
     return [results[at] for at in range(len(concurrent))]
 
 
-def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], None] | None = None) -> T:
+def wait[T](steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], None] | None = None) -> T:
     """Block until the steps are done and return their result, or raise a `DeadlineError` that names `what`.
 
     `flush` is called before each wait. It sends what the steps have submitted, which would otherwise be
@@ -167,7 +167,7 @@ def block_all(promises: Iterable[Waitable], timeout_s: float | None) -> bool:
     return all(x.done() or deadline.block(x) for x in promises)
 
 
-def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) -> Generator[Any, None, T]:
+def wait_async[T](steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) -> Generator[Any, None, T]:
     """Like `wait`, for use with ``yield from`` in an ``__await__``. `what` is called only on timeout."""
     deadline: Deadline | None = None
     try:
@@ -197,7 +197,7 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
         return result
 
 
-class Awaited(Generic[T]):
+class Awaited[T]:
     """Makes a generator such as `wait_async` awaitable, once."""
 
     __slots__ = ("_steps",)

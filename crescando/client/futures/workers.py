@@ -187,7 +187,7 @@ def outside_pool() -> Iterator[None]:
         thread.pool.resize(-1)
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Like `asyncio.to_thread`, but also available after the main thread has returned."""
     future: Future[T] = Future()
     WorkerPool(1, "crescando-call").submit(future, function)

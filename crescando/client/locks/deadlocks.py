@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from crescando.errors import DeadlockError
 from crescando.locking.queues import Activity
-
-T = TypeVar("T")
 
 
 class _Running(threading.local):
@@ -20,7 +17,7 @@ RUNNING = _Running()
 """The SQL statement that this thread is executing, if any."""
 
 
-def with_statement(function: Callable[[], T]) -> Callable[[], T]:
+def with_statement[T](function: Callable[[], T]) -> Callable[[], T]:
     """Make a function keep the `RUNNING` statement when it runs in a worker thread."""
     statement = RUNNING.statement
 

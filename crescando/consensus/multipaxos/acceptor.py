@@ -10,16 +10,13 @@ Invariants:
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from crescando.consensus.base import NO_BALLOT, Ballot
 from crescando.consensus.multipaxos.messages import Accept, Accepted, Nack, Prepare, Vote
 
-V = TypeVar("V")
-
 
 @dataclass(slots=True)
-class Acceptor(Generic[V]):
+class Acceptor[V]:
     """The highest ballot promised, and the latest vote in each instance (Lamport 2001, §2.2)."""
 
     promised: Ballot = NO_BALLOT

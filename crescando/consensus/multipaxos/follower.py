@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from crescando.consensus.base import Ballot, BroadcastOutput
 from crescando.consensus.membership import Change, MembershipHistory
@@ -39,15 +39,13 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
-V = TypeVar("V")
-
 FETCH_INSTANCES_MAX = 64
 """Maximum number of values in one `Decided` message."""
 
 FETCH_BYTES_MAX = 8 << 20
 
 
-class Follower(ABC, Generic[V]):
+class Follower[V](ABC):
     """The acceptor, learner and membership state of one member. `Replica` adds leading.
 
     `is_member` is true if this router knows that it is in the newest membership. A joining router does not

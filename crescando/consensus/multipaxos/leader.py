@@ -14,7 +14,6 @@ Invariants:
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -24,10 +23,8 @@ from crescando.consensus.multipaxos.messages import Accept, Promise, Vote
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
-V = TypeVar("V")
 
-
-class OpenInstance(msgspec.Struct, Generic[V]):
+class OpenInstance[V](msgspec.Struct):
     """A proposed, undecided instance: its value and the members that have accepted it."""
 
     value: V | Change | None
@@ -35,7 +32,7 @@ class OpenInstance(msgspec.Struct, Generic[V]):
 
 
 @dataclass(slots=True)
-class Leader(Generic[V]):
+class Leader[V]:
     """The proposer's state for one ballot. `Replica` sends the messages.
 
     Attributes

@@ -10,15 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from crescando.consensus.membership import Change
 
-V = TypeVar("V")
-
 
 @dataclass(slots=True)
-class Learner(Generic[V]):
+class Learner[V]:
     """Decided values by instance; those up to `learned` have been output.
 
     Sizes are computed lazily, because only a leader needs them.

@@ -6,16 +6,13 @@ that the sender has learned.
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.membership import Change, MembershipState
 from crescando.types import ProcessId
-
-V = TypeVar("V")
-S = TypeVar("S")
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="canvass"):
@@ -41,7 +38,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag="prepare"):
     first: int
 
 
-class Vote(msgspec.Struct, Generic[V], frozen=True, array_like=True):
+class Vote[V](msgspec.Struct, frozen=True, array_like=True):
     """The value that an acceptor accepted in one instance; `is_chosen` if it is known to be decided."""
 
     instance: int
@@ -50,7 +47,7 @@ class Vote(msgspec.Struct, Generic[V], frozen=True, array_like=True):
     is_chosen: bool = False
 
 
-class Promise(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="promise"):
+class Promise[V](msgspec.Struct, frozen=True, array_like=True, tag="promise"):
     """Phase 1b: the sender's votes from `Prepare.first` on, except those discarded up to `trimmed`."""
 
     ballot: Ballot
@@ -59,7 +56,7 @@ class Promise(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="pro
     trimmed: int
 
 
-class Accept(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="accept"):
+class Accept[V](msgspec.Struct, frozen=True, array_like=True, tag="accept"):
     """Phase 2a. It also announces that every instance up to `chosen` is decided."""
 
     ballot: Ballot
@@ -126,7 +123,7 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     epoch: int = 0
 
 
-class Decided(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="decided"):
+class Decided[V](msgspec.Struct, frozen=True, array_like=True, tag="decided"):
     """Decided values of consecutive instances from `first` on."""
 
     first: int
@@ -134,7 +131,7 @@ class Decided(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="dec
     learned: int
 
 
-class Snapshot(msgspec.Struct, Generic[S], frozen=True, array_like=True, tag="snapshot"):
+class Snapshot[S](msgspec.Struct, frozen=True, array_like=True, tag="snapshot"):
     """The state machine after `instance`, for a member that is too far behind."""
 
     instance: int

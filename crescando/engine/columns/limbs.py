@@ -102,7 +102,7 @@ def divide(x: Limbs, y: Limbs) -> Limbs:
 
 def square_root(x: Limbs) -> Limbs:
     """Return the square roots of non-negative numbers, rounded down."""
-    return _from_integers(np.frompyfunc(isqrt, 1, 1)(integers(x)))
+    return _from_integers(np.asarray(np.frompyfunc(isqrt, 1, 1)(integers(x))))
 
 
 def negated(x: Limbs, where: Mask) -> Limbs:

@@ -92,7 +92,7 @@ def allocate_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any
         return np.empty(n, dtype)
     try:
         pages = mmap.mmap(-1, n_bytes, access=mmap.ACCESS_COPY)
-    except (OSError, ValueError):  # Not every system supports private anonymous mappings.
+    except OSError, ValueError:  # Not every system supports private anonymous mappings.
         return np.empty(n, dtype)
     if n_expected * dtype.itemsize >= _HUGE_BYTES and hasattr(mmap, "MADV_HUGEPAGE"):
         # Only a hint: sandboxes and kernels without transparent huge pages refuse it.

@@ -7,7 +7,6 @@ Nothing is estimated. All rows are tried at once, and an allocation that is too 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import numpy as np
 
@@ -18,8 +17,6 @@ from crescando.engine.expressions.frame import RowFrame
 from crescando.engine.expressions.values import Value, as_integers, concatenate, new_dictionary, recode
 from crescando.engine.guard import BATCH_BYTES, IS_DIVISIBLE, BatchTooLargeError
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
-
-T = TypeVar("T")
 
 Operator = Callable[[Apply, RowFrame], Value]
 
@@ -46,7 +43,7 @@ def in_batches(apply: Operator, term: Apply, frame: RowFrame) -> Value:
     return _joined(apply, term, frame, rows, n_rows).take(index)
 
 
-def bounded_batches(work: Callable[[int, int], T], start: int, stop: int, n_rows: int) -> Iterator[T]:
+def bounded_batches[T](work: Callable[[int, int], T], start: int, stop: int, n_rows: int) -> Iterator[T]:
     """Yield ``work(first, end)`` for batches that cover a range of rows, beginning with `n_rows`.
 
     Unlike with `in_batches`, the caller sees the strings of one batch before the next is computed, and so can

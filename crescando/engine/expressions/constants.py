@@ -134,7 +134,7 @@ class Constants:
                     self.in_lists(parameter)
                 elif not self._quick_check(parameter):
                     self.scalar(parameter)
-        except (TypeMismatchError, IndexError):
+        except TypeMismatchError, IndexError:
             return False
         return True
 

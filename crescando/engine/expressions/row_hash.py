@@ -76,7 +76,7 @@ def hash_each(seed: int, rows: Sequence[tuple[Any, ...]]) -> list[int]:
     if (compiled := kernels.compiled("rows")) is not None:
         try:
             hashes: list[int] = compiled.hash_rows(_encode((seed, rows))).tolist()
-        except (TypeError, OverflowError):
+        except TypeError, OverflowError:
             hashes = []
         if hashes:
             return hashes

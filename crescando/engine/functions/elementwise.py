@@ -68,7 +68,7 @@ def _typed_term(expression: str, types: tuple[DataType, ...], result: DataType) 
     try:
         term = _term(expression, types)
         return term if term.type is result else Apply(CAST, (term,), result_type(CAST, [term.type], result))
-    except (ValueError, IndexError, TypeMismatchError):
+    except ValueError, IndexError, TypeMismatchError:
         raise DataError("0A000", "invalid expression for the elements of an array") from None
 
 

@@ -156,7 +156,9 @@ def _capitalized(string: str) -> str:
     "overlay: bytea bytea int4 int4? -> bytea",
     size=lambda string, new, *_: 2 * string + new,
 )
-def _overlay(string: AnyStr, new: AnyStr, start: int, count: int | None = None) -> AnyStr:
+def _overlay[AnyStr: (bytes, str)](
+    string: AnyStr, new: AnyStr, start: int, count: int | None = None
+) -> AnyStr:
     """Replaces the part at a position, by default one as long as the replacement."""
     if start < 1:
         raise DataError("22011", "the position of overlay must be positive")

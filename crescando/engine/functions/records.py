@@ -76,7 +76,7 @@ def _record_key(record: str, kinds: str) -> bytes:
     pairs = zip(fields_of(record), kinds, strict=True)
     try:
         return b"".join(b"\1" if field is None else b"\0" + _KEYS[kind](field) for field, kind in pairs)
-    except (ArithmeticError, KeyError, TypeError, ValueError):
+    except ArithmeticError, KeyError, TypeError, ValueError:
         raise DataError("22P02", "malformed record literal") from None
 
 

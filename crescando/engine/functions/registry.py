@@ -198,7 +198,7 @@ class Function:
                 return pack(result) if pack and result is not None and type(result) is not Cause else result
             except PostgresError as error:
                 return Cause.of(error)
-            except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+            except ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
                 return Cause.INTERNAL  # A defect must fail its statement, not every replica.
 
         return call if converts or pack or self.can_fail else body

@@ -28,7 +28,7 @@ def _gamma(x: float) -> float | Cause:
     """The gamma function."""
     try:
         return math.gamma(x) or Cause.FLOAT_RANGE
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return Cause.FLOAT_RANGE
 
 
@@ -37,5 +37,5 @@ def _log_gamma(x: float) -> float | Cause:
     """The natural logarithm of the absolute value of the gamma function."""
     try:
         return math.lgamma(x)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return Cause.FLOAT_RANGE

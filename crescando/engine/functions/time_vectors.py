@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import reduce
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -32,13 +32,11 @@ from crescando.engine.functions.vectors import Computed, map_distinct
 from crescando.engine.statement.functions import TRUNC_UNITS, Cause
 from crescando.schema import DataType
 
-T = TypeVar("T")
-
 _TIMESTAMP = DataType.TIMESTAMP
 _MEAN_MONTH = 146_097 * DAY // (400 * 12)
 
 
-def _constant(value: Value, read: Callable[[Any], T]) -> T | None:
+def _constant[T](value: Value, read: Callable[[Any], T]) -> T | None:
     data = value.data
     if not len(data) or (len(data) > 1 and (data != data[0]).any()):
         return None

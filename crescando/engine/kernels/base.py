@@ -18,6 +18,6 @@ Mask = NDArray[np.bool_]
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def kernel(function: F) -> F:
+def kernel[F: Callable[..., Any]](function: F) -> F:
     """Mark a NumPy function that has a compiled version. Only readers and tests use the mark."""
     return function

@@ -65,5 +65,4 @@ def sum_keyed_words(data: bytes, key: np.uint64, n_before: int) -> np.uint64:
     """Return the terms of `hash_keyed` for the part of a string that follows `n_before` words."""
     words = np.frombuffer(data + bytes(-len(data) % 8), "<u8")
     numbers = np.arange(n_before + 1, n_before + 1 + len(words), dtype=np.uint64)
-    total: np.uint64 = mix(words ^ numbers * key).sum()
-    return total
+    return np.uint64(mix(words ^ numbers * key).sum())

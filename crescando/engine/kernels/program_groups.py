@@ -59,7 +59,8 @@ def _first_occurrences(keys: I64) -> I64:
         return np.arange(keys.shape[1])
     order = np.lexsort(keys)
     ordered = keys[:, order]
-    return np.sort(order[np.append(True, (ordered[:, 1:] != ordered[:, :-1]).any(axis=0))])
+    firsts: I64 = np.sort(order[np.append(True, (ordered[:, 1:] != ordered[:, :-1]).any(axis=0))])
+    return firsts
 
 
 def _slots(frame: Frame, keys: I64) -> I64:

@@ -58,7 +58,8 @@ def mix_column(hashes: I64, column: I64) -> None:
 def colliding_rows(hashes: I64, n_bits: int) -> I64:
     """Return the rows that share the first `n_bits` of their hash with another row."""
     _, ids, counts = np.unique(hashes >> 64 - n_bits, return_inverse=True, return_counts=True)
-    return (counts[ids] > 1).nonzero()[0]
+    rows: I64 = (counts[ids] > 1).nonzero()[0]
+    return rows
 
 
 @kernel

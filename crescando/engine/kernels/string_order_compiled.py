@@ -96,7 +96,7 @@ def leading_keys(heap: U8, starts: I64, lengths: I64) -> tuple[I64, int]:
         if length > 0:
             word = _prefix(heap, starts[i] + n_shared, min(length, KEY_BYTES))
         keys[i] = np.int64(word ^ _SIGN) | min(length + 1, CONTINUES)
-    return keys, n_shared
+    return keys, int(n_shared)
 
 
 @_inlined

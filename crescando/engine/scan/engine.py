@@ -1295,7 +1295,7 @@ class ScanEngine(OldEngineMethods):
             cycle.scan(self._block_rows, self._workers, cancelled)
             if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:
                 cycle.reservation.grow(n_bytes, may_wait=False)
-        except (MemoryError, QueryMemoryError, ReadsCancelled):
+        except MemoryError, QueryMemoryError, ReadsCancelled:
             if not n_reading:
                 raise
             return None

@@ -50,12 +50,12 @@ class ReadingCycles(NamedTuple):
             try:
                 yield from _admission(run.reservation)
                 yield from self._cycle(run, groups, n_operations, builder, may_wait)
-            except (NoRoomError, ReadsCancelled):
+            except NoRoomError, ReadsCancelled:
                 batches.append(groups)
                 continue
             except QueryMemoryError as error:
                 problem = str(error)
-            except (MemoryExceeded, MemoryError):
+            except MemoryExceeded, MemoryError:
                 problem = MEMORY_DENIED
             run.reservation.release()
             if problem and sum([len(each.members) for each in reads]) > 1:

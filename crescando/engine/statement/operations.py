@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 import numpy as np
@@ -21,8 +21,6 @@ from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.shape import Column, JoinShape, Operation, Shape
 from crescando.errors import StatementError
 from crescando.types import ProcessId, Scope
-
-V = TypeVar("V", ProcessId, Scope)
 
 
 class Operations(msgspec.Struct, frozen=True):
@@ -307,7 +305,7 @@ def join(parts: Sequence[OperationArrays]) -> OperationArrays:
     )
 
 
-def _renumbered(parts: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
+def _renumbered[V: (ProcessId, Scope)](parts: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
     """Concatenate (indexes, values) pairs into indexes over one list of distinct values."""
     first = parts[0][1]
     if len(first) == 1 and all(items == first for _, items in parts):

@@ -708,7 +708,7 @@ def decode_row(data: bytes) -> Row | None:
                 return None
             types.append(kind)
             values.append(value if valid is None else None)
-    except (msgspec.MsgspecError, struct.error, ValueError):
+    except msgspec.MsgspecError, struct.error, ValueError:
         return None
     return Row(tuple(types), tuple(values))
 

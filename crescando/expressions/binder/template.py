@@ -367,7 +367,7 @@ class Prepared:
             if found is None:
                 return None
             columns = found[1].fill_all(columns)
-        except (ValueError, Rebind, TypeMismatchError):
+        except ValueError, Rebind, TypeMismatchError:
             # The general path finds the offending value and reports it.
             return None
         parameters = params_list if found[1].is_identity else zip(*columns, strict=True)
@@ -387,14 +387,14 @@ class Prepared:
         if fast is not None:
             try:
                 return fast[0], fast[1].fill(given)
-            except (Rebind, TypeMismatchError):
+            except Rebind, TypeMismatchError:
                 pass  # Take the general path.
         values = bindings(self._keys, dict[Any, Any](zip(self._keys, given, strict=True)))
         signature = tuple(map(type, values.values()))
         plan = self._plans.get(signature)
         try:
             parameters = None if plan is None else plan.fill(values)
-        except (Rebind, TypeMismatchError):
+        except Rebind, TypeMismatchError:
             parameters = None  # These values need their own plan, or an error that locates them.
         if plan is None or parameters is None:
             plan = bind_template(self.template, self.schema, values)

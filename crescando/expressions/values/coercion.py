@@ -39,7 +39,7 @@ def coerced(value: Any, kind: DataType) -> Any:
             return value
         try:
             return _parsed(value, kind) if type(value) is str else value
-        except (ValueError, StatementError):
+        except ValueError, StatementError:
             return value
     if type(value) is int:
         if kind is DataType.BOOL and value in (0, 1):

@@ -45,7 +45,7 @@ def resolves_to_loopback(host: str) -> bool:
     """Return whether a name has only loopback addresses here, as a host's own name has on Debian."""
     try:
         return all(is_loopback(str(address[0])) for *_, address in socket.getaddrinfo(host, None))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 

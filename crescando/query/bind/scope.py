@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -15,10 +15,8 @@ from crescando.query.logical.plan import CommonTable, Field, Output, meaning_of
 from crescando.sql import information_schema
 from crescando.sql.tree import Node, Parsed
 
-T = TypeVar("T")
 
-
-def _matches(parsed: Parsed, identifier: Node, candidates: Sequence[tuple[str, T]]) -> list[tuple[str, T]]:
+def _matches[T](parsed: Parsed, identifier: Node, candidates: Sequence[tuple[str, T]]) -> list[tuple[str, T]]:
     if identifier.key != "identifier":
         raise parsed.error(identifier, "expected a name")
     name = identifier.this
@@ -28,7 +26,7 @@ def _matches(parsed: Parsed, identifier: Node, candidates: Sequence[tuple[str, T
     return [pair for pair in candidates if case.lower(pair[0]) == name]
 
 
-def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
+def find[T](parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
     """Return the candidate with this name, ignoring case if it is unquoted and has no exact match.
 
     Raises an error located in `parsed` if the name is ambiguous.

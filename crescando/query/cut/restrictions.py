@@ -153,7 +153,7 @@ def _constant(keys: Column, at: int) -> object:
     try:
         value: Any = python_value(keys.type, stored)
         return value if type_constant(value, keys.type)[1] == stored else None
-    except (StatementError, OverflowError, ValueError):
+    except StatementError, OverflowError, ValueError:
         return None
 
 

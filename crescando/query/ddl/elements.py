@@ -90,7 +90,7 @@ def _with_check(schema: TableSchema, check: Check) -> TableSchema:
     # The names are quoted at once, since a later action of the statement may rename or drop a column.
     try:
         sql = canonical_check(check.expression, schema)
-    except (SpecError, StatementError):
+    except SpecError, StatementError:
         if check.is_enforced:
             raise
         sql = with_names_quoted(check.expression, schema)

@@ -248,7 +248,7 @@ class RequestBuilder:
             self._prepared, self._constants = shared_plan(dispatcher, template, schema)
             if not is_lazy:
                 self._prepared.check()
-        except (StatementError, Uncacheable):
+        except StatementError, Uncacheable:
             self._prepared, self._constants = Prepared(*self._written), ()
 
     def read_now(self, session: Dispatcher, params: Params) -> ReadOutcome | None:

@@ -141,7 +141,7 @@ def _snapshot_for(
         return own.shared(dispatcher), validator
     try:
         return wait(take_snapshot(dispatcher.home, pinned), run.left_s, what=_WHAT), validator
-    except (StatementError, SchemaChanged, RefusedError):  # One of the tables has been dropped.
+    except StatementError, SchemaChanged, RefusedError:  # One of the tables has been dropped.
         return None, None
 
 

@@ -13,7 +13,7 @@ See Yang and others, *Predicate Transfer: Efficient Pre-Filtering on Multi-Join 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 SMALL_ROWS = 2_048
 """Reading this many rows costs about as much as a further round of reads."""
@@ -23,7 +23,6 @@ LIFETIME_S = 30.0
 
 _SURPRISE = 8
 
-Node = TypeVar("Node")
 _Node_co = TypeVar("_Node_co", covariant=True)
 
 
@@ -37,7 +36,7 @@ class Edge(Protocol[_Node_co]):
     def target(self) -> _Node_co: ...
 
 
-class Transfer(Generic[Node]):
+class Transfer[Node]:
     """The edges among some reads that are worth waiting for.
 
     `large` has the reads that may exceed `SMALL_ROWS`. `reads_of` returns the reads on which a result

@@ -101,7 +101,7 @@ def undone_on_failure(dispatcher: Dispatcher) -> Iterator[None]:
     roll_back = dispatcher.statement_savepoint()
     try:
         yield
-    except (ReadFailedError, ReadCancelledError, DeadlineError):
+    except ReadFailedError, ReadCancelledError, DeadlineError:
         with suppress(CrescandoError):  # The transaction has ended.
             roll_back()
         raise

@@ -95,7 +95,7 @@ class SingleRow:
                 if type(value := evaluate((), parameters)) is Cause:
                     return None
                 row[at] = value if convert is None else convert(value)
-        except (Rebind, StatementError):
+        except Rebind, StatementError:
             return None
         return compiled.plan.request(row)
 

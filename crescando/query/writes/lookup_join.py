@@ -125,13 +125,13 @@ def run_lookup_join(write: QueriedWrite, run: StatementRun, params: Any) -> Writ
     with large_change(run, write.schema, takes_turn=False) as change:
         try:
             bound = _bound(write, join, run, params)
-        except (ReadFailedError, RowsRejectedError, StatementError, SchemaChanged):
+        except ReadFailedError, RowsRejectedError, StatementError, SchemaChanged:
             return None  # The rows that fail may have no partner.
         if bound is None:
             return None
         try:
             return _commit(change, *bound)
-        except (ConflictError, RefusedError, SchemaChanged):
+        except ConflictError, RefusedError, SchemaChanged:
             return None  # The source has changed, or a table is locked.
 
 
@@ -144,7 +144,7 @@ def _in_transaction(
     try:
         with transaction.not_writing():
             bound = _bound(write, join, run, params)
-    except (ReadFailedError, RowsRejectedError, StatementError):
+    except ReadFailedError, RowsRejectedError, StatementError:
         return None
     if bound is None:
         return None

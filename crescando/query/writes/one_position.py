@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import take_snapshot
@@ -29,11 +29,10 @@ from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
 
-T = TypeVar("T")
 Plans = Sequence[SqlPlan]
 
 
-def on_one_state(
+def on_one_state[T](
     subqueries: Plans, run: StatementRun, params: Params, action: Callable[[Plans], T], *, only_read: bool
 ) -> T:
     """Call `action` with plans of the subqueries, which it must run in order.

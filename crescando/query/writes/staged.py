@@ -128,7 +128,7 @@ def exceeds_small_path(context: PlanContext, rows: plan.Query, run: StatementRun
     dispatcher, run.dispatcher = run.dispatcher, run.dispatcher.home
     try:
         answer = plan_part(context, with_limit(rows, Literal(write_paths.LARGE_ROWS + 1))).run(run, params)
-    except (ReadFailedError, StatementError):
+    except ReadFailedError, StatementError:
         return False  # The write reports the error itself, or does not need the row that fails.
     finally:
         run.dispatcher = dispatcher

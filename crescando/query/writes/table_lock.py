@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import TypeVar
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
@@ -15,8 +14,6 @@ from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -74,6 +71,6 @@ def _lock(dispatcher: Dispatcher, locks: TableLocks, table: TableSchema) -> Step
     return [(yield from locks.acquire_current(dispatcher.catalog, table.name, LockMode.ROW_EXCLUSIVE))]
 
 
-def _wait(run: StatementRun, steps: Steps[T]) -> T:
+def _wait[T](run: StatementRun, steps: Steps[T]) -> T:
     with outside_pool():
         return interruptibly(steps, run.check, run.dispatcher.backend.flush)

@@ -1026,7 +1026,7 @@ class Storage:
                     parameters = decode_parameters(decoded.shape, message.parameters)
                     self._explains.append(ExplainJob(peer, message.request, decoded.shape, parameters))
                     return
-            except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
+            except msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError:
                 pass
         explanation = Explanation(self.me, Explained(fault=fault), 0.0, 0.0, 0, 0.0, 0.0, 0.0)
         self._out.send.append((peer, ExplainReply(message.request, explanation)))

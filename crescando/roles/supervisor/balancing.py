@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from crescando.errors import SpecError
 from crescando.protocol.messages import SizeReply, SizeRequest
@@ -58,7 +58,6 @@ class BalancingPolicy:
             raise SpecError(f"balancing.rows_min must be at least 0, not {self.rows_min!r}")
 
 
-C = TypeVar("C", bound=Config)
 D = TypeVar("D", bound=Config, contravariant=True)
 
 
@@ -80,7 +79,7 @@ class Balancer(Protocol[D]):
         ...
 
 
-class Balancing(Generic[C]):
+class Balancing[C: Config]:
     """One supervisor's balancing rounds. `proposed` counts the moves that they have found."""
 
     def __init__(self, me: ProcessId, balancer: Balancer[C] | None, policy: BalancingPolicy) -> None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from crescando.process import Output, Usage, earliest
 from crescando.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
@@ -46,7 +46,7 @@ Observe = Callable[[C, Message, C], tuple[EventBody, ...]]
 """Returns the events that a message caused, given the Config before and after it."""
 
 
-class Supervisor(Generic[C]):
+class Supervisor[C: StoreConfig]:
     """The core of one supervisor process.
 
     `config` is the initial Config, or None for a supervisor that joins later. `healer` and `balancer` are

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from crescando.errors import SpecError
 from crescando.process import earliest
@@ -80,7 +80,6 @@ class HealingPolicy:
                 raise SpecError(f"healing.{name} must be greater than 0, not {value!r}")
 
 
-C = TypeVar("C", bound=Config)
 D = TypeVar("D", bound=Config, contravariant=True)
 
 
@@ -112,7 +111,7 @@ class Healer(Protocol[D]):
         ...
 
 
-class RepairScheduler(Generic[C]):
+class RepairScheduler[C: Config]:
     """Schedules one supervisor's repairs.
 
     `proposed` counts the ring changes that it has submitted, and `refused` those that the Config refused.

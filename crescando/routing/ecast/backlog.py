@@ -12,13 +12,10 @@ from __future__ import annotations
 
 from bisect import bisect_right, insort
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
 from crescando.routing.base import Config
 from crescando.routing.ecast.messages import StableUpTo
 from crescando.routing.ecast.mseq import LearnedBatch, MessageRun
-
-C = TypeVar("C", bound=Config)
 
 REFUSING_MAX = 256
 """Maximum number of instances that a leader lists. Followers route all that are older than the list."""
@@ -46,7 +43,7 @@ class RefusedInstances:
         return tuple(self._instances)
 
 
-class Backlog(Generic[C]):
+class Backlog[C: Config]:
     """A follower's unrouted instances, oldest first."""
 
     def __init__(self) -> None:

@@ -83,7 +83,7 @@ class Leases:
         self.needed_round = 0
 
 
-def _pulse_for(
+def _pulse_for[C: Config](
     process: ProcessId, mseq: MSeq[C], window: SendWindow[C], ballot: Ballot, credit: int
 ) -> list[tuple[ProcessId, Pulse]]:
     """Return a pulse with the position up to which a member has been sent everything, if it is connected."""

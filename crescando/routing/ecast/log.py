@@ -9,8 +9,6 @@ This module knows nothing of connections and sends nothing.
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from crescando.routing.base import Config
 from crescando.routing.ecast.backlog import Backlog, RefusedInstances
 from crescando.routing.ecast.limits import RouterLimits
@@ -21,10 +19,8 @@ from crescando.routing.ecast.snapshot import RouterSnapshot, restore, take_snaps
 from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.types import ProcessId
 
-C = TypeVar("C", bound=Config)
 
-
-class RouterLog(Generic[C]):
+class RouterLog[C: Config]:
     """Applies learned batches and stability notices for `Router`.
 
     Attributes

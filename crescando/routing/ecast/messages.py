@@ -6,7 +6,7 @@ unstable bytes that the receiver may have in flight.
 
 from __future__ import annotations
 
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 import msgspec
 
@@ -17,8 +17,6 @@ from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.limits import SENDER_BYTES
 from crescando.routing.roster import Roster
 from crescando.types import ProcessId
-
-M = TypeVar("M")
 
 
 class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
@@ -305,7 +303,7 @@ class RelayProgress(msgspec.Struct, frozen=True, array_like=True, tag="relay-pro
     """A follower's report that a long message is moving between it and a relayed process."""
 
 
-class ToLeader(msgspec.Struct, Generic[M], frozen=True, array_like=True, tag="to-leader"):
+class ToLeader[M](msgspec.Struct, frozen=True, array_like=True, tag="to-leader"):
     """A relayed message from `process`. A `RouterHello` opens the session, and None closes it."""
 
     process: ProcessId
@@ -313,7 +311,7 @@ class ToLeader(msgspec.Struct, Generic[M], frozen=True, array_like=True, tag="to
     message: M | None
 
 
-class FromLeader(msgspec.Struct, Generic[M], frozen=True, array_like=True, tag="from-leader"):
+class FromLeader[M](msgspec.Struct, frozen=True, array_like=True, tag="from-leader"):
     """A relayed message for `process`. None closes the session."""
 
     process: ProcessId

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 import msgspec
 import numpy as np
@@ -35,15 +34,13 @@ from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, Position, ProcessId, position
 
-C = TypeVar("C", bound=Config)
-
 DEPARTED_MAX = 4096
 """Number of former members whose last sequence number is retained, to answer late resubmissions."""
 
 ROSTER_CHANGED = "a node has restarted since the versions were checked; repeat the command"
 
 
-class MessageRun(msgspec.Struct, Generic[C], eq=False):
+class MessageRun[C: Config](msgspec.Struct, eq=False):
     """The appended messages ``start:stop`` of one submission, all routed by the same Config.
 
     A configuration message forms a run of its own. `base` is the index, within the instance, of the
@@ -92,7 +89,7 @@ class Departure:
     learned: int
 
 
-class LearnedBatch(msgspec.Struct, Generic[C], eq=False):
+class LearnedBatch[C: Config](msgspec.Struct, eq=False):
     """The result of learning one batch.
 
     Attributes
@@ -112,7 +109,7 @@ class LearnedBatch(msgspec.Struct, Generic[C], eq=False):
 
 
 @dataclass(slots=True)
-class MSeq(Generic[C]):
+class MSeq[C: Config]:
     """The replicated state of the routers.
 
     Attributes

@@ -8,7 +8,6 @@ known to be *lost* (no replica confirmed one of its ranges) only when no confirm
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 
 from crescando.routing.base import Config, NotStable
 from crescando.routing.ecast.backlog import RefusedInstances
@@ -16,8 +15,6 @@ from crescando.routing.ecast.messages import Stable, StableUpTo
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId, Verdict
-
-C = TypeVar("C", bound=Config)
 
 LOST = "too many replicas of a range failed before confirming it, so it may or may not have been applied"
 
@@ -39,7 +36,7 @@ def exceptions_of(
     return tuple(found)
 
 
-def stable_notices(
+def stable_notices[C: Config](
     senders: Iterable[ProcessId],
     mseq: MSeq[C],
     window: SendWindow[C],
@@ -66,7 +63,7 @@ def stable_notices(
     return notices
 
 
-def follower_notice(learned: int, window: SendWindow[C], refusing: RefusedInstances) -> StableUpTo:
+def follower_notice[C: Config](learned: int, window: SendWindow[C], refusing: RefusedInstances) -> StableUpTo:
     """Return the notice that lets followers drop all instances up to `learned`, except the unstable ones.
 
     The stable instances need not be a prefix. The notice also carries the facts about losses, refusals and

@@ -16,7 +16,6 @@ Invariants:
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from typing import Generic, TypeVar
 
 import msgspec
 import numpy as np
@@ -29,8 +28,6 @@ from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.stability import SendWindow
 from crescando.routing.roster import Roster
 from crescando.types import ProcessId
-
-C = TypeVar("C", bound=Config)
 
 TURNS_PER_BATCH = 8
 """While other senders wait, one turn fills at most 1 / TURNS_PER_BATCH of a batch."""
@@ -58,7 +55,7 @@ class _Draft(msgspec.Struct):
     is_full: bool = False
 
 
-class Proposer(Generic[C]):
+class Proposer[C: Config]:
     """The submissions that a leader has accepted but not yet proposed. Each term as leader has a new one.
 
     Values that consensus proposes again after an election count as accepted. `first_proposed` is the first

@@ -20,7 +20,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import numpy as np
 
@@ -36,8 +35,6 @@ from crescando.routing.ecast.split import split
 from crescando.routing.ecast.stability import Outbox
 from crescando.routing.replica_choice import best_routes
 from crescando.types import MessageKind, ProcessId, instance_of
-
-C = TypeVar("C", bound=Config)
 
 _IDLE, _BUSY, _FULL, _UNREACHABLE = 0, 1, 2, 3
 
@@ -65,7 +62,7 @@ class _QueuedReads:
     n_bytes: int
 
 
-class ReadRouter(Generic[C]):
+class ReadRouter[C: Config]:
     """The snapshot reads of one router: first *held* by client, then `waiting` by destination.
 
     Reads are held for at most ``limits.leaderless_s``. That is at least two election timeouts, because a
@@ -263,12 +260,12 @@ class ReadRouter(Generic[C]):
         self._refusals.append((client, ReadRefused(tuple(numbers), reason, is_final, pauses)))
 
 
-def _read_position(mseq: MSeq[C]) -> int:
+def _read_position[C: Config](mseq: MSeq[C]) -> int:
     """Return the position at which reads run; in an empty log 0, which no message has."""
     return max(mseq.position, 0)
 
 
-def _may_run(client: ProcessId, request: SnapshotReadRequest, mseq: MSeq[C]) -> bool:
+def _may_run[C: Config](client: ProcessId, request: SnapshotReadRequest, mseq: MSeq[C]) -> bool:
     """Return whether the client is a member and the log includes everything it has seen and written."""
     return (
         mseq.config.is_member(client)

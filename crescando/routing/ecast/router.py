@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
@@ -71,8 +71,6 @@ from crescando.routing.ecast.stability import SendWindow
 from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, ProcessId
 
-C = TypeVar("C", bound=Config)
-
 ECAST_MESSAGES = frozenset(
     {
         RouteRequest,
@@ -101,7 +99,7 @@ AWAITED_MAX = 64
 """The changes of one sender for which a reply is held. For earlier ones, it must request the Config again."""
 
 
-class Router(Generic[C]):
+class Router[C: Config]:
     """The I/O-free core of a router process. `config` is the Config before the first message."""
 
     def __init__(

@@ -6,8 +6,6 @@ receiver recomputes their deliveries, because routing is deterministic.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 import numpy as np
 
@@ -17,8 +15,6 @@ from crescando.routing.ecast.mseq import Departure, MessageRun, MSeq
 from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.routing.roster import Roster
 from crescando.types import Position, ProcessId
-
-C = TypeVar("C", bound=Config)
 
 
 class RunState(msgspec.Struct, frozen=True, array_like=True):
@@ -64,7 +60,7 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     """As in `protocol.discovery.Layout`; likewise."""
 
 
-def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
+def take_snapshot[C: Config](mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
     codes: dict[int, int] = {id(mseq.config): 0}
     configs = [mseq.config.encode()]
     entries = []
@@ -97,7 +93,7 @@ def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
     )
 
 
-def restore(
+def restore[C: Config](
     snapshot: RouterSnapshot, config_type: type[C], window: SendWindow[C] | None = None
 ) -> tuple[MSeq[C], SendWindow[C]]:
     """Reverse `take_snapshot`. If `window` is given, it must be empty and is filled."""
@@ -124,7 +120,7 @@ def restore(
     return mseq, window
 
 
-def _run(state: RunState, submission: Submission, config: C) -> MessageRun[C]:
+def _run[C: Config](state: RunState, submission: Submission, config: C) -> MessageRun[C]:
     run = MessageRun(state.base, submission, state.start, state.stop, config)
     if not run.is_config:
         return run
@@ -133,7 +129,7 @@ def _run(state: RunState, submission: Submission, config: C) -> MessageRun[C]:
     return MessageRun(state.base, submission, state.start, state.stop, config, routes)
 
 
-def _refusal(run: MessageRun[C]) -> str:
+def _refusal[C: Config](run: MessageRun[C]) -> str:
     if not run.is_config:
         return ""
     target = run.routes.routes[0]

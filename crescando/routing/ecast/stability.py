@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from itertools import combinations
-from typing import Generic, Protocol, TypeVar, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 import msgspec
 import numpy as np
@@ -31,8 +31,6 @@ from crescando.routing.ecast.mseq import MessageRun
 from crescando.routing.ecast.split import Deliveries, RunSplit
 from crescando.routing.ecast.split import split as split
 from crescando.types import INDEX_BITS, KeyRange, MessageKind, ProcessId, Scope, position
-
-C = TypeVar("C", bound=Config)
 
 
 @runtime_checkable
@@ -63,7 +61,7 @@ class SenderGroup(msgspec.Struct, eq=False):
     is_complete: bool
 
 
-class WindowEntry(msgspec.Struct, Generic[C], eq=False):
+class WindowEntry[C: Config](msgspec.Struct, eq=False):
     """One instance in the send window.
 
     Attributes
@@ -159,7 +157,9 @@ def _covers(held: Iterable[KeyRange], wanted: KeyRange) -> bool:
     return False
 
 
-def entry_of(instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]) -> WindowEntry[C]:
+def entry_of[C: Config](
+    instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]
+) -> WindowEntry[C]:
     """Route the runs of an instance and return its window entry.
 
     The processes in `suspected` are not awaited, although they remain destinations of the messages that
@@ -205,7 +205,7 @@ def entry_of(instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]
     )
 
 
-def _entry_of_run(instance: int, runs: list[MessageRun[C]]) -> WindowEntry[C]:
+def _entry_of_run[C: Config](instance: int, runs: list[MessageRun[C]]) -> WindowEntry[C]:
     """Return the entry of an instance that has one run of data messages and suspects no process."""
     run = runs[0]
     submission, begin = run.submission, instance << INDEX_BITS | run.base
@@ -230,7 +230,7 @@ def _merge_splits(splits: Iterable[RunSplit]) -> tuple[dict[ProcessId, int], dic
 
 
 @dataclass(slots=True)
-class Outbox(Generic[C]):
+class Outbox[C: Config]:
     """The entries that one destination has not confirmed, in log order.
 
     Attributes
@@ -299,7 +299,7 @@ class Outbox(Generic[C]):
         return entry
 
 
-class SendWindow(Generic[C]):
+class SendWindow[C: Config]:
     """The send window W of RB13 Alg. 2, indexed by destination and by sender.
 
     Methods that return a set of processes return the senders that may have new outcomes.

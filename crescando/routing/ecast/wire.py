@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import reduce
 from operator import or_
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -56,8 +56,6 @@ from crescando.routing.packed import (
 from crescando.routing.roster import Roster
 from crescando.types import ProcessId
 
-V = TypeVar("V")
-
 
 class PackedBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
     """The wire form of an `InstanceBatch`."""
@@ -91,7 +89,7 @@ class _DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-re
     parts: tuple[PackedDelivery, ...]
 
 
-def pack_batch(value: V) -> V | PackedBatch:
+def pack_batch[V](value: V) -> V | PackedBatch:
     """Pack a batch; return any other value unchanged."""
     return (
         PackedBatch(tuple(map(pack_submission, value.submissions)), value.roster)
@@ -100,7 +98,7 @@ def pack_batch(value: V) -> V | PackedBatch:
     )
 
 
-def unpack_batch(value: V) -> V | InstanceBatch:
+def unpack_batch[V](value: V) -> V | InstanceBatch:
     """Reverse `pack_batch`."""
     return (
         InstanceBatch(tuple(map(unpack_submission, value.submissions)), value.roster)

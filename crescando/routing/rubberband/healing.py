@@ -191,7 +191,7 @@ def plan_change(
             copies = spread_copies(plan, failed | excluded, _send_load(config)) if failed else plan.copies
             change = Reconfigure(transformation, copies, config.layout)
             begin_change(change, PLACEHOLDER_ID, config.ring, config.changes, config.membership)
-        except (SpecError, Refusal):
+        except SpecError, Refusal:
             continue
         return change
     return None

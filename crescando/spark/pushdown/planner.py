@@ -191,7 +191,7 @@ class _Scan:
             try:
                 extended = (*filters, self._translator.fragment(term))
                 self._source.check(extended)
-            except (UntranslatableError, StatementError):  # The latter if it exceeds a limit of the store.
+            except UntranslatableError, StatementError:  # The latter if it exceeds a limit of the store.
                 accepted.append(False)
             else:
                 filters = extended

@@ -229,7 +229,7 @@ def _type_of(term: Term) -> DataType:
 def _constant(literal: Term) -> object:
     try:
         return None if literal.value is None else _parsed(literal.value, _type_of(literal))
-    except (OverflowError, UnicodeError):  # The store has no such year or string.
+    except OverflowError, UnicodeError:  # The store has no such year or string.
         raise UntranslatableError from None
 
 

@@ -54,7 +54,7 @@ def _nulls(array: str) -> list[bool]:
     return [each is None for each in _split(array)]
 
 
-def _of_item(index: int, function: Callable[[str], T], array: str) -> T:
+def _of_item[T](index: int, function: Callable[[str], T], array: str) -> T:
     item = _split(array)[index]
     assert item is not None
     return function(item)

@@ -88,7 +88,7 @@ def _temporal(kind: Type, text: str) -> str | None:
         if not (setting := CLOCK.get().zone):
             return f"{value}+00:00"
         return str(EPOCH + timedelta(microseconds=zones.of_setting(setting).instant(microseconds(value))))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -6,25 +6,23 @@ A rule returns None if it does not apply to its operands. Rules precede the over
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from crescando.sql.postgres.bound_values import Value
 from crescando.sql.postgres.types import Type
 from crescando.sql.tree import Node
 
-_R = TypeVar("_R", bound=Callable[..., Any])
-
 Call = Callable[[str, Sequence[Value]], Node]
 """Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
 
 
-class Rules(dict[str, list[_R]], Generic[_R]):
+class Rules[R: Callable[..., Any]](dict[str, list[R]]):
     """Rules by name."""
 
-    def on(self, *names: str) -> Callable[[_R], _R]:
+    def on(self, *names: str) -> Callable[[R], R]:
         """Return a decorator that adds a rule."""
 
-        def add(rule: _R) -> _R:
+        def add(rule: R) -> R:
             for name in names:
                 self.setdefault(name, []).append(rule)
             return rule

@@ -289,7 +289,7 @@ class SourceCalls(ScalarBinder, ABC):
         try:
             CLOCK.set(clock)  # Before the block, a `KeyboardInterrupt` would leave it set.
             yield
-        except (OmittedFunctionError, reader_values.UnexposedSettingError):
+        except OmittedFunctionError, reader_values.UnexposedSettingError:
             raise
         except PostgresError as error:
             if error.sqlstate.startswith(("0A", "3F", "42")):

@@ -204,6 +204,6 @@ class Lifted:
             for key, use in self._copies:
                 if not is_same_constant(use.read(sources[use.source]), values[key]):
                     return None
-        except (PostgresError, _MismatchError):  # An error would have its position in another statement.
+        except PostgresError, _MismatchError:  # An error would have its position in another statement.
             return None
         return tuple(values)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import cache, lru_cache
 from importlib.resources import files
 from time import time_ns
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
@@ -30,12 +30,10 @@ from crescando.datatypes.temporal.zones import (
 )
 from crescando.sql.clock import CLOCK, Clock
 
-T = TypeVar("T")
-
 _HEADER = struct.Struct(">20x6l")
 
 
-def within(setting: str, function: Callable[..., T], *arguments: Any) -> T:
+def within[T](setting: str, function: Callable[..., T], *arguments: Any) -> T:
     """Call a function that binds a statement or parses values, in a session's zone."""
     return Clock(CLOCK.get().start_s, setting, 0.0, CLOCK.get().path).run(function, *arguments)
 

@@ -9,12 +9,10 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from crescando.client.futures import waiting
 from crescando.client.futures.promise import Promise, Waitable
-
-T = TypeVar("T")
 
 STALL_S = 120.0
 """Real seconds after which a call is assumed to wait for something that the simulator does not know."""
@@ -26,7 +24,7 @@ class _Abandoned(BaseException):
     """Unwinds a call whose application has ended."""
 
 
-class BlockingCall(threading.Thread, Generic[T]):
+class BlockingCall[T](threading.Thread):
     """One call in the application of `loop`; await `future` for its result."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], T]) -> None:

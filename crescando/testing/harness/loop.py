@@ -84,8 +84,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
             call.abandon()
         self.set_exception_handler(lambda *_: None)
         for task in self.tasks:
-            with suppress(RuntimeError):  # Its cleanup awaits something.
-                task.get_coro().close()
+            if (coroutine := task.get_coro()) is not None:
+                with suppress(RuntimeError):  # Its cleanup awaits something.
+                    coroutine.close()
         super().close()
 
 

@@ -66,7 +66,7 @@ class _MigrationRun(SessionRun):
                     return
                 is_ending = self._is_ending
                 is_last = self._attempt(session, connection, n + 1) and is_ending
-            except (OperationError, SpecError, StatementError):
+            except OperationError, SpecError, StatementError:
                 self.world.count("failed_migrations")
                 with suppress(OperationError, StatementError):
                     session.sql("ROLLBACK")

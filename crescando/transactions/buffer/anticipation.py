@@ -157,7 +157,7 @@ class Anticipation:
         self.abandon()
         try:
             yield from steps
-        except (StatementError, ReadFailedError, RefusedError, SchemaChanged):
+        except StatementError, ReadFailedError, RefusedError, SchemaChanged:
             try:  # The statement's own request must not receive the values after a pending claim.
                 yield from (each.values for each in self._claims.values())
             finally:

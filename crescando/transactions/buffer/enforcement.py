@@ -440,7 +440,7 @@ def verify_inserted(layout: TableLayout, insert: Request) -> None:
                 check.verify_row(row)
 
 
-def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowChange]]]:
+def _collecting[T](overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowChange]]]:
     """Run a write, and return its result and the rows that it changed."""
     changes = overlay.changes = list[RowChange]()
     try:

@@ -60,7 +60,7 @@ class ReadPoint:
         reads = self._reads()
         try:
             holds = yield from self._validate(reads, repeats)
-        except (SnapshotExpiredError, ReadLostError):
+        except SnapshotExpiredError, ReadLostError:
             holds = False
         if holds:
             self._valid = set(reads)

@@ -51,7 +51,7 @@ class Passage(NamedTuple):
         """Return whether the checks hold now."""
         try:
             outcomes = yield from ReadSet.run_unrecorded(Sender(session), self.checks)
-        except (ConflictError, ReadFailedError):
+        except ConflictError, ReadFailedError:
             return False
         return not sum(map(digest_of, outcomes)) & WORD
 

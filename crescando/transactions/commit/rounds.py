@@ -262,7 +262,7 @@ class Rounds:
         for each in commits:
             try:
                 position = position_of(sent)
-            except (ConflictError, SchemaChanged, RefusedError, TransactionTooLargeError):
+            except ConflictError, SchemaChanged, RefusedError, TransactionTooLargeError:
                 each.done.set_result(None)
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 each.done.set_exception(error)

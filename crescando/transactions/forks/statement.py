@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -51,8 +51,6 @@ from crescando.transactions.locks.selections import KeyTest, selection_by_predic
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.merge import LargeChange
 from crescando.transactions.versions import has_same_definition
-
-T = TypeVar("T")
 
 Check = Callable[[], None]
 
@@ -347,7 +345,7 @@ def forked_change(
         change.check = check
 
 
-def in_worker(
+def in_worker[T](
     work: ForkingOwner, table: TableSchema, action: Callable[[ForkedChange], T], *, takes_turn: bool
 ) -> Steps[T]:
     """Run a statement for steps, which must not block. Later statements wait even if it is cancelled."""

@@ -138,7 +138,7 @@ class ClaimedLocks:
                         holder.receive(name, strength)
             try:
                 is_done = not is_central or (yield from self._receive_centrally(covered))
-            except (ConflictError, ReadCancelledError):
+            except ConflictError, ReadCancelledError:
                 if holder.has_ended:  # The error is the holder's, and not the requester's.
                     return {}
                 raise

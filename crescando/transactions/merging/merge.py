@@ -324,7 +324,9 @@ class Merge:
         return position
 
 
-def run_merge(change: LargeChange, statement: MergedStatement, stage: Callable[[Merge], T]) -> tuple[int, T]:
+def run_merge[T](
+    change: LargeChange, statement: MergedStatement, stage: Callable[[Merge], T]
+) -> tuple[int, T]:
     """Run a statement whose changes `stage` supplies; return the commit's position and the result of `stage`.
 
     `stage` is called again after a wait or a lost fence. Raises `UnmergeableError`, or `TableChangedError`

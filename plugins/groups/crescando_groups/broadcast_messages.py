@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando.consensus import Declaration, Payloads
-
-V = TypeVar("V")
 
 
 class FrameMessage(msgspec.Struct, frozen=True, array_like=True, tag="groups.frame"):
@@ -24,7 +22,7 @@ class FrameMessage(msgspec.Struct, frozen=True, array_like=True, tag="groups.fra
         return len(self.frame)
 
 
-class Value(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="groups.value"):
+class Value[V](msgspec.Struct, frozen=True, array_like=True, tag="groups.value"):
     """The value proposed for an instance by the leader of an attempt."""
 
     attempt: int
@@ -52,7 +50,7 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="groups.fetch"):
     instance: int
 
 
-class Snapshot(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="groups.snapshot"):
+class Snapshot[V](msgspec.Struct, frozen=True, array_like=True, tag="groups.snapshot"):
     """A router's state after an instance."""
 
     instance: int

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -24,7 +24,7 @@ Step = Callable[[], float | None]
 encode = msgspec.msgpack.Encoder().encode
 
 
-class Channel(Generic[P]):
+class Channel[P]:
     """Carries packets of one type between members, in FIFO order per pair of members.
 
     Channels are numbered in order of registration, which must be the same on all members. A packet on a

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import reduce
 from operator import or_
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -47,7 +47,7 @@ PAXOS_MESSAGES: dict[str, Any] = {each.kind.__struct_config__.tag: each.kind for
 """The message classes that `MultiPaxos` declares, by wire tag. Their module and names are not public."""
 
 
-class Log(Generic[V]):
+class Log[V]:
     """Orders the values that its members submit, while a majority of them is alive.
 
     Every value of a member that does not crash is decided exactly once, in submission order. A member that

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -15,8 +15,6 @@ from crescando_groups.credit import Credit
 from crescando_groups.links import Frame, Packet
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
-
-G = TypeVar("G", bound=GroupMulticast)
 
 CREDIT = "credit"
 """The channel on which readers report their progress to senders."""
@@ -31,7 +29,7 @@ class Turn(NamedTuple):
     wake_at_s: float
 
 
-class Member(Generic[G]):
+class Member[G: GroupMulticast]:
     """A state machine without I/O. After any input, including `send` and `take`, call `flush`.
 
     Members fail by stopping: one that has crashed or was expelled cannot return.

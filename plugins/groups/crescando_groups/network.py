@@ -119,7 +119,7 @@ class _TlsWire(Endpoint):
         """Return why a greeting is refused, or "". Stops this member if the peer knew an earlier run."""
         try:
             greeting = msgspec.msgpack.decode(data, type=Greeting)
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             return "its greeting is malformed; install the same release of crescando-groups on all members"
         for name, ours in self._terms.items():
             if (theirs := greeting.terms.get(name)) != ours:

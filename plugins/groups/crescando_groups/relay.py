@@ -6,18 +6,16 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from types import GenericAlias
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando_groups.context import Channel, Context, encode
 
-P = TypeVar("P")
-
 Numbered = tuple[int, Any]
 
 
-class Relay(Generic[P]):
+class Relay[P]:
     """A reliable FIFO link between each pair of groups.
 
     All members of a group must call `send` with the same packets in the same order for each destination.

@@ -159,7 +159,7 @@ def _fit_descriptors(limits: Limits) -> Limits:
     allowed = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         allowed = soft
     if allowed == needed:
         return limits

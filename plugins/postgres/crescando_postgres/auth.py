@@ -164,5 +164,5 @@ class Exchange:
         try:
             self._scram.set_client_final(client_final.decode())
             return str(self._scram.get_server_final()).encode()
-        except (ScramException, ValueError):
+        except ScramException, ValueError:
             raise PgError("28P01", f'password authentication failed for user "{self._user:.63}"') from None

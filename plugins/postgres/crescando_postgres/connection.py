@@ -234,7 +234,7 @@ class Connection(asyncio.BufferedProtocol):
                 session.register(self.terminate, self.cancel)
                 await self._reader.run(self._serve(session))
                 ending = "closed"
-        except (asyncio.CancelledError, EOFError):
+        except asyncio.CancelledError, EOFError:
             pass
         except Exception as error:  # noqa: BLE001 - from_exception logs what is unexpected
             self._farewell = from_exception(error)

@@ -22,7 +22,7 @@ _INPUT = object()
 
 
 @types.coroutine
-def more_input() -> Generator[Any, None, None]:
+def more_input() -> Generator[Any]:
     """Suspend the coroutine of `EagerReader.run` until `EagerReader.resume`."""
     yield _INPUT
 

@@ -149,7 +149,7 @@ def _load_tls(certificate: Path, key: Path) -> TlsContext:
         key_pem, chain_pem = key.read_bytes(), certificate.read_bytes()
         leaf = x509.load_pem_x509_certificate(chain_pem)
         context.load_cert_chain(certificate, key, refuse_passphrase)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise SpecError(f"{certificate} and {key} must be a PEM certificate and its private key") from None
     except OSError as error:
         raise SpecError(f"cannot read {error.filename}: {error.strerror}") from None

@@ -110,7 +110,7 @@ def parse_bind(body: bytes) -> Bind:
     try:
         offset = body.index(0, 1 if not body[0] else body.index(0) + 1) + 1
         offset += 4 + 2 * (body[offset] << 8 | body[offset + 1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         offset = len(body)
     is_short = offset <= _CACHED_BYTES and body[offset - 2 : offset - 1] == b"\0"  # Under 256 parameters.
     portal, statement, formats = (_cached_head if is_short else _bind_head)(body[:offset])

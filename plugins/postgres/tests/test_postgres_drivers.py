@@ -84,7 +84,7 @@ def test_sqlalchemy_maps_and_reflects_a_model(server):
         __tablename__ = "author"
         id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
         name: orm.Mapped[str] = orm.mapped_column(sa.String(40), unique=True)
-        books: orm.Mapped[list["Book"]] = orm.relationship(cascade="all, delete-orphan")
+        books: orm.Mapped[list[Book]] = orm.relationship(cascade="all, delete-orphan")
 
     class Book(Base):
         __tablename__ = "book"

@@ -77,7 +77,7 @@ def named(prefix, cases):
 def is_right_or_flagged(pair, query):
     try:
         return bool(warnings_of(pair, query)) or rows(pair.server.url, query) == rows(pair.source.url, query)
-    except (psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState):
+    except psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState:
         return True
 
 

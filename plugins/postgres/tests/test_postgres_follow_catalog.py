@@ -80,7 +80,7 @@ def test_random_publications_are_described_while_every_table_is_locked(source, s
             )
             try:
                 connection.execute(f"DROP PUBLICATION IF EXISTS p; CREATE PUBLICATION p FOR {definition}")
-            except (psycopg.DataError, psycopg.ProgrammingError):
+            except psycopg.DataError, psycopg.ProgrammingError:
                 continue
             with connection.transaction():
                 connection.execute(f"LOCK {', '.join(names)}")

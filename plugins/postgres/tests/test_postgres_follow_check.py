@@ -56,7 +56,7 @@ def refusing(source):
         for (name,) in connection.execute(query).fetchall():
             try:
                 connection.execute(f"DELETE FROM ONLY {name}")
-            except (psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.InvalidColumnReference):
+            except psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.InvalidColumnReference:
                 found.add(name)
     return found
 

@@ -73,7 +73,7 @@ def verdict(pair, query):
         connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
         try:
             found = connection.execute(query).fetchall()
-        except (psycopg.ProgrammingError, psycopg.NotSupportedError):
+        except psycopg.ProgrammingError, psycopg.NotSupportedError:
             return "fails"
     if any("can differ" in each for each in warnings):
         return "warns"

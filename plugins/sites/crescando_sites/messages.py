@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando.consensus import Ballot, Declaration, MultiPaxos, Payloads
 from crescando.types import ProcessId
-
-V = TypeVar("V")
-S = TypeVar("S")
 
 
 class Site(msgspec.Struct, frozen=True, array_like=True):
@@ -42,7 +39,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, tag="sites.claim"):
     parent: int
 
 
-class Append(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="sites.append"):
+class Append[V](msgspec.Struct, frozen=True, array_like=True, tag="sites.append"):
     """The primary's log from instance `first` to its end; a heartbeat if there are no values."""
 
     ballot: Ballot
@@ -58,7 +55,7 @@ class Append(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="site
         return sum(getattr(value, "n_bytes", 0) for value in self.values)
 
 
-class SiteSnapshot(msgspec.Struct, Generic[V, S], frozen=True, array_like=True, tag="sites.image"):
+class SiteSnapshot[V, S](msgspec.Struct, frozen=True, array_like=True, tag="sites.image"):
     """A site's state: the router's snapshot after instance `committed`, and the values after it."""
 
     ballot: Ballot

@@ -134,7 +134,7 @@ def _reclaim(file: Path) -> bool:
             raise FileExistsError("the file is not a socket; move it or choose another port")
         with suppress(BlockingIOError):
             _connect(file).close()
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         file.unlink(missing_ok=True)
         return True
     return False

@@ -193,7 +193,7 @@ def run_random_loads(store, seed, n_loads):
         is_accepted = is_staged and expected is not None and is_valid(expected)
         try:
             load(store, "tree", *parts, write=write, rule=rule, columns=columns)
-        except (ConstraintError, LoadConflictError):
+        except ConstraintError, LoadConflictError:
             assert not is_accepted, (model, write, rule, parts)
         else:
             assert is_accepted, (model, write, rule, parts)

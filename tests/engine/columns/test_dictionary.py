@@ -327,7 +327,7 @@ def test_lists_travel() -> None:
         for cut in range(len(texts.to_wire())):
             try:
                 StringArray.from_wire(texts.to_wire()[:cut]).check()
-            except (ValueError, TypeMismatchError):
+            except ValueError, TypeMismatchError:
                 continue
             pytest.fail(f"{cut} bytes of a list were taken for all of it")
 

@@ -49,7 +49,7 @@ def test_an_array_of_any_other_name_is_refused_and_not_looked_into() -> None:
         )
         try:
             (column,) = decode_parameters(SHAPE, data)
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             continue
         assert column.values.dtype.kind in "biuf"
 

@@ -184,7 +184,7 @@ class Bulk:
     def _commit(self, load: crescando.Load, receipts: list[crescando.PartReceipt]) -> tuple[Fate, int]:
         try:
             outcome = load.commit(receipts)
-        except (LoadGoneError, LoadLostError):
+        except LoadGoneError, LoadLostError:
             return "dropped", -1
         except LoadConflictError:
             return "conflict", -1

@@ -135,7 +135,7 @@ def test_both_sides_agree_and_nobody_is_to_keep_what_nobody_brings(seed: int) ->
         else:
             try:
                 config = begin(config, draw(rng, config), number)
-            except (Refusal, SpecError):
+            except Refusal, SpecError:
                 continue
         for process in S:
             for each in config.transfers(process):

@@ -92,7 +92,7 @@ class BranchRun(SessionRun):
                     random.choice([self._insert, self._insert, self._delete])(session)
                 else:
                     self._update(session, random.choice([None, random.randrange(N_ROWS)]), random)
-            except (OperationError, SpecError, StatementError):
+            except OperationError, SpecError, StatementError:
                 pass
             blocking.sleep(time.sleep, PAUSE_S * random.random())
 

@@ -72,7 +72,7 @@ class ScanBranches:
             return None
         try:
             validate_parameters(shape, table.schema, parameters)
-        except (StaleShape, StatementError):
+        except StaleShape, StatementError:
             return None
         return BoundStatement(plan, parameters, self._evaluator)
 
@@ -113,7 +113,7 @@ class ScanBranches:
         if isinstance(shape, CopyShape) and shape.source in self._tables:
             try:
                 return CopyBranch(self._tables[shape.source], shape, parameters, self._evaluator, {})
-            except (StaleShape, StatementError):
+            except StaleShape, StatementError:
                 return None
         if (bound := self._bound(write, Kind.UPDATE, Kind.DELETE)) is None:
             return None

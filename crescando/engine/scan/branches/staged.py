@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Collection, Iterator
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 import numpy as np
 
@@ -24,8 +24,6 @@ from crescando.schema import DataType
 
 IN_PLACE_VALUES = 1 << 18
 """Up to this many new values are stored at the commit, which is cheaper than copying their columns."""
-
-K = TypeVar("K", bound=StagedKeys)
 
 
 class StagedRevision(SegmentRevision):
@@ -48,7 +46,7 @@ class StagedRevision(SegmentRevision):
         return rows
 
 
-class StagedBranch(Branch, Generic[K]):
+class StagedBranch[K: StagedKeys](Branch):
     """Updates the assigned columns of `shape`, or deletes rows, as some staged keys direct.
 
     Unless it `is_prepared`, it runs only at its log position.

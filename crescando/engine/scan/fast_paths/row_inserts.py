@@ -90,7 +90,7 @@ class RowInsert:
             return False
         try:
             validate_rows(self._shape.columns, self._schema, parameters)
-        except (StaleShape, StatementError):
+        except StaleShape, StatementError:
             return False
         return True
 

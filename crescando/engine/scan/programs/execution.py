@@ -210,7 +210,7 @@ def _steps(prepared: PreparedShape, binding: Binding) -> Steps[list[list[Page]]]
             else:
                 prepared.is_supported = False
             raise
-        except (ProgramDeclinedError, QueryMemoryError, MemoryError):
+        except ProgramDeclinedError, QueryMemoryError, MemoryError:
             # Kept results must not cause a refusal, so only the failure of a plain scan counts.
             if binding.is_cancelled or not binding.has_kept_results:
                 raise

@@ -99,7 +99,7 @@ class GroupOutput:
     def _one_pass(self, scan: ScanRunner, binding: Binding) -> Steps[list[_Groups]]:
         try:
             return self._finish((yield from scan(binding)))
-        except (QueryMemoryError, MemoryError, OverLimitError):
+        except QueryMemoryError, MemoryError, OverLimitError:
             if binding.n_passes < PASSES_MAX and self._gains_by_passes(binding):
                 raise MorePassesError(PASSES_FACTOR * binding.n_passes) from None
             if binding.request.is_capped and self._leaves_passes_to_client(binding):

@@ -85,7 +85,7 @@ class Launcher:
             return call_with(GUARD, binding, lambda: describe(prepared, binding))
         except UnsupportedError:
             return "programs do not support its shape"
-        except (NoRoomError, MemoryError):
+        except NoRoomError, MemoryError:
             return "there is no memory to compile its program"
         except (ProgramDeclinedError, CrescandoError) as error:
             return f"its program declines it: {error}"

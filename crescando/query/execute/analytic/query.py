@@ -100,7 +100,7 @@ def run_interruptibly(
         worker.cancel()
 
 
-def _guarded_on_error(
+def _guarded_on_error[T](
     use: Callable[[CompiledQuery], T],
     program: CompiledQuery,
     root: Query,

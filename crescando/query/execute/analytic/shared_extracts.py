@@ -77,7 +77,7 @@ class SharedExtracts:
         if entries and self._has_stamps:
             try:
                 found = self._with_kept(dispatcher, fetch, entries)
-            except (PluginError, RefusedError):  # Only the scan engine has stamps.
+            except PluginError, RefusedError:  # Only the scan engine has stamps.
                 self._has_stamps = False
         found = found or dispatcher.fetch_tables(fetch)
         with self._lock:

@@ -81,7 +81,7 @@ class DuckDbThreads:
         wait([outcome for outcome in running if not outcome.cancel()])
 
 
-def _call(function: Callable[[], T]) -> T:
+def _call[T](function: Callable[[], T]) -> T:
     """Call a function, and free the objects of DuckDB that its error would pass on to other threads."""
     try:
         return function()

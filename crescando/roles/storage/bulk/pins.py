@@ -283,7 +283,7 @@ class PinManager:
             if decoded is None or not 0 <= fetch.strip <= fetch.n_strips <= STRIPS_MAX or fetch.offset < 0:
                 raise ValueError("the pinned read request is invalid")
             parameters = decode_parameters(decoded.shape, fetch.parameters)
-        except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
+        except msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError:
             self.reply(peer, request, PinFault("invalid", "the read is malformed"))
             return
         shape = decoded.shape

@@ -118,7 +118,7 @@ class Preparations:
             return None
         try:
             return Statement(known.shape, decode_parameters(known.shape, encoded[1]))
-        except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
+        except msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError:
             return None
 
     def _begin(self, peer: ProcessId, message: Prepare, delivered: int) -> _Preparation | None:

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -63,7 +63,7 @@ SHORT_CYCLES = 64
 _READ = Kind.READ
 
 
-class AtomicWork(msgspec.Struct, Generic[C], eq=False, gc=False):
+class AtomicWork[C](msgspec.Struct, eq=False, gc=False):
     """Queued work that cannot be split: a write batch, commit, load step or step between operations.
 
     Attributes
@@ -118,7 +118,7 @@ class _ClientReads:
 
 
 @dataclass(slots=True)
-class _Section(Generic[C]):
+class _Section[C]:
     """A section of the queue: reads with no write between them, then work that must stay in log order."""
 
     queues: dict[ProcessId, _ClientReads] = field(default_factory=dict)
@@ -127,7 +127,7 @@ class _Section(Generic[C]):
 
 
 @dataclass(slots=True)
-class Admitted(Generic[C]):
+class Admitted[C]:
     """The work of one cycle.
 
     Attributes
@@ -176,7 +176,7 @@ class Admitted(Generic[C]):
         self.written_bytes[-1] += written_bytes
 
 
-class Admission(Generic[C]):
+class Admission[C]:
     """The operation queue of one storage process.
 
     A cycle has at most `operations_max` operations and should take `target_s`.
@@ -429,7 +429,7 @@ class Admission(Generic[C]):
         self.backlog_s = max(0.0, self.backlog_s) if self.n else 0.0
 
 
-def _take_ordered(section: _Section[C], budget: CycleBudget) -> list[QueueItem[C]]:
+def _take_ordered[C](section: _Section[C], budget: CycleBudget) -> list[QueueItem[C]]:
     """Take work in log order while the cycle has room."""
     taken: list[QueueItem[C]] = []
     while section.ordered:
@@ -443,7 +443,7 @@ def _take_ordered(section: _Section[C], budget: CycleBudget) -> list[QueueItem[C
     return taken
 
 
-def _split_admitted(
+def _split_admitted[C](
     item: QueueItem[C], budget: CycleBudget
 ) -> tuple[QueueItem[C] | None, QueueItem[C] | None]:
     """Split work into the part that fits the cycle and the remainder; either may be None."""
@@ -457,7 +457,7 @@ def _split_admitted(
     return item, None
 
 
-def _take_reads(
+def _take_reads[C](
     section: _Section[C], budget: CycleBudget, queues: Sequence[_ClientReads]
 ) -> list[OperationBatch]:
     """Take reads from clients in turn while the cycle has room, and return them in arrival order."""

@@ -51,7 +51,7 @@ class ShapeCache:
             try:
                 shape = Shape.decode(body)
                 self._known[body] = DecodedShape(shape, parameter_types(shape))
-            except (msgspec.MsgspecError, ValueError, RecursionError):
+            except msgspec.MsgspecError, ValueError, RecursionError:
                 self._known[body] = None
         return self._known[body]
 

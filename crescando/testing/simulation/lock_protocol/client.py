@@ -29,7 +29,7 @@ TICK_S = 0.05
 Resume = Callable[[str], None]
 """Continues a program with the outcome of what it has waited for."""
 
-Program = Generator[Callable[[Resume], None], str, None]
+Program = Generator[Callable[[Resume], None], str]
 """Yields functions that begin a wait."""
 
 

@@ -8,19 +8,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from crescando_groups.context import Context
 from crescando_groups.contract import GroupMulticast, Message
 from crescando_groups.genuine.fifo import FifoOrder
 
-V = TypeVar("V")
-
 Counts = list[list[int]]
 """Messages sent, indexed by destination group and then by sender, in the topology's order."""
 
 
-class CausalOrder(Generic[V]):
+class CausalOrder[V]:
     """Multicasts values and delivers them in causal order. The parameters are those of `FifoOrder`."""
 
     def __init__(

@@ -14,14 +14,12 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando_groups.context import Channel, Context, encode
 from crescando_groups.contract import GroupMulticast, Message
-
-V = TypeVar("V")
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -39,7 +37,7 @@ class _Pending:
     confirmers: set[str] = field(default_factory=set)
 
 
-class FifoOrder(Generic[V]):
+class FifoOrder[V]:
     """Multicasts values, and passes them to `deliver` with their sender, in each sender's order.
 
     Parameters

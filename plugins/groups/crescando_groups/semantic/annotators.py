@@ -9,17 +9,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable
 from functools import partial
-from typing import Generic, TypeVar
 
 from crescando.errors import SpecError
 from crescando_groups.contract import MessageId
 from crescando_groups.semantic.encodings import BITMAP_BITS, Bitmap, Deferred, Enumeration
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
-
-class _Annotator(Generic[V]):
+class _Annotator[V]:
     """Remembers the latest update of the `horizon` most recently updated items."""
 
     def __init__(self, horizon: int = BITMAP_BITS) -> None:
@@ -86,7 +82,7 @@ class OperationAnnotator(_Annotator[int]):
             self._bits |= self._shift(1, number - older - 1)
 
 
-class OperationObserver(Generic[K, V]):
+class OperationObserver[K: Hashable, V]:
     """Applies one sender's operations to `state`, only when a commit is delivered."""
 
     def __init__(self) -> None:

@@ -9,14 +9,14 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
 from itertools import combinations, count
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from crescando_groups.context import Context
-from crescando_groups.contract import Message, View
+from crescando_groups.contract import GroupMulticast, Message, View
 from crescando_groups.links import Frame
-from crescando_groups.member import CREDIT, G, Member
+from crescando_groups.member import CREDIT, Member
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
 
@@ -45,7 +45,7 @@ class Event(NamedTuple):
     item: Message | View
 
 
-class Simulation(Generic[G]):
+class Simulation[G: GroupMulticast]:
     """A running system. Applications read at once unless `read_s` or `pause_reader` delays them.
 
     Attributes

@@ -217,7 +217,7 @@ def _uncancellable() -> Future[list[T]]:
     return future
 
 
-async def _within(timeout_s: float, answers: Future[list[T]]) -> list[T]:
+async def _within[T](timeout_s: float, answers: Future[list[T]]) -> list[T]:
     try:
         return await asyncio.wait_for(asyncio.wrap_future(answers), timeout_s)
     except TimeoutError:

@@ -131,7 +131,7 @@ class Session(SystemSession):
             rows = visible(relation.name, rows, self.rights, self.snapshot)
         if relation.namespace == "information_schema" and self.foreign_schemas:
             columns = [each for each in relation.columns if each.endswith("_schema")]
-            return [row for row in rows if self.foreign_schemas.keys().isdisjoint(map(row.get, columns))]
+            return [row for row in rows if not any(row.get(each) in self.foreign_schemas for each in columns)]
         return rows
 
     def oid_of(self, name: str, kind: str) -> int:

@@ -239,7 +239,7 @@ class CopyIn:
             self._implicit = self._session.begin(isolation=_ISOLATION)
             try:
                 self._insert(self._implicit)
-            except (errors.ConflictError, errors.TableChangedError):
+            except errors.ConflictError, errors.TableChangedError:
                 self._release_locks()  # `_commit` repeats it.
             return
         self._receipt = self._part.finish()
@@ -270,7 +270,7 @@ class CopyIn:
         rows, table = pa.concat_tables(self._held), transaction.table(self._table.name)
         try:
             self._write(transaction, rows)
-        except (errors.StatementError, errors.RowsRejectedError):
+        except errors.StatementError, errors.RowsRejectedError:
             self._require_same_columns(table.schema)
             raise
         self._require_same_columns(table.schema)  # From here on, DDL makes the commit fail.

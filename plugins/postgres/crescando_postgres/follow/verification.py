@@ -122,7 +122,7 @@ def _compare_patiently(
                 return _Comparer(store, scratch, options, link, own).compare(batch)
         except TableError as error:
             reason = str(error)
-        except (OutdatedError, UnfitValueError):
+        except OutdatedError, UnfitValueError:
             reason = "migrations or values that the store cannot hold"
         except TransientError as error:
             reason = str(error)

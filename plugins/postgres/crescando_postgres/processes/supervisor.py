@@ -132,7 +132,7 @@ class Supervisor:
     def _accept(self, listener: socket.socket, is_running: Callable[[], bool]) -> None:
         try:
             client, _ = listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError as error:
             _log.error("cannot accept a connection: %s", error.strerror)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from time import time
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -138,10 +138,7 @@ class _Sized(Protocol):
     def size(self) -> int: ...
 
 
-T = TypeVar("T", bound=_Sized)
-
-
-class Registry(Generic[T]):
+class Registry[T: _Sized]:
     """The statements or portals of a session, by name. The unnamed one is exempt from the limits."""
 
     def __init__(self, noun: str, missing: str, duplicate: str, count_max: int, size_max: int) -> None:

@@ -29,7 +29,7 @@ def unpack_datetime(data: bytes, oid: int) -> dt.date:
         if oid == oids.DATE:
             return dt.date.fromordinal(_EPOCH_DAY + count)
         return (_EPOCH_UTC if oid == oids.TIMESTAMPTZ else EPOCH) + count * _MICROSECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         name = "date" if oid == oids.DATE else "timestamp"
         raise PgError("22008", f"{name} out of range", detail=RANGE_HINT) from None
 

@@ -74,7 +74,7 @@ def _unpack_described(oid: int, form: BinaryForm, data: bytes) -> Any:
     own: Any = DESCRIBED[oid].descriptor
     try:
         stored = form.receive(data)
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         raise bad_binary(oid) from None
     if not own.admits(stored):
         raise PgError("22008", "time out of range") if oid == oids.TIME else bad_binary(oid)

@@ -218,6 +218,6 @@ def test_a_planted_fault_is_found(plant: Callable[[Patch], None], monkeypatch: p
     for seed in dict.fromkeys((PLANTS[plant], *range(SEEDS))):
         try:
             test_moves.walk(seed)
-        except (AssertionError, CrescandoError, LookupError, ValueError):
+        except AssertionError, CrescandoError, LookupError, ValueError:
             return
     pytest.fail(f"not found in {SEEDS} seeds: {plant.__doc__}")

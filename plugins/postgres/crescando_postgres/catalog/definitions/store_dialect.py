@@ -72,7 +72,7 @@ def _attempt(translate: Callable[[], str], owner: TableSchema) -> str:
         return Clock(path=SearchPath(owner.namespace.database, temporary=owner.namespace.schema)).run(
             translate
         )
-    except (StatementError, NoEquivalentError, RecursionError):
+    except StatementError, NoEquivalentError, RecursionError:
         return ""
 
 

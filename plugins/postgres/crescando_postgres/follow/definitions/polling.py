@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Set
 from math import inf
 from time import monotonic
-from typing import TypeVar
 
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.contents import contents_of
@@ -23,8 +22,6 @@ from crescando_postgres.follow.definitions.versions import (
     read_versions,
 )
 from crescando_postgres.follow.status import Omission
-
-T = TypeVar("T")
 
 _Versions = Mapping[tuple[Kind, int], Version]
 
@@ -264,7 +261,7 @@ def _array(oids: Iterable[int]) -> str:
     return f"'{{{','.join(map(str, sorted(oids)))}}}'::oid[]"
 
 
-def _merged(old: Mapping[int, T], removed: Set[int], new: Mapping[int, T]) -> dict[int, T]:
+def _merged[T](old: Mapping[int, T], removed: Set[int], new: Mapping[int, T]) -> dict[int, T]:
     kept = {oid: each for oid, each in old.items() if oid not in removed}
     return dict(sorted({**kept, **new}.items()))
 

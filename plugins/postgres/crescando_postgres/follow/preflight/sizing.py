@@ -28,7 +28,7 @@ def estimate_bytes(link: Link, table: Table) -> int | None:
     """Return None if the table is locked or cannot be read. Each query briefly locks it for reading."""
     try:
         return _estimate(link, table)
-    except (LockedError, SourceError):
+    except LockedError, SourceError:
         return None
 
 
