@@ -6,7 +6,6 @@ administered in the same way.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -21,6 +20,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline
 from crescando.common.signals import refuse_reentry
+from crescando.common.threads import Mutex
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.comparison import Difference
@@ -62,7 +62,7 @@ class Administration:
     ) -> None:
         self._connect = connect
         self._timeout_s = timeout_s
-        self._opening = threading.Lock()  # Guards the creation of the client.
+        self._opening = Mutex()  # Guards the creation of the client.
         self._dispatcher: Dispatcher | None = None
         self._client: LoopBackend | None = None
         self._queries = AdminQueries(self._connected_client)

@@ -8,7 +8,6 @@ each position completely. Retention is bounded, both there and here; a reader th
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,7 +18,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
 from crescando.common.arguments import former_arguments
 from crescando.common.signals import refuse_reentry
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId
@@ -106,7 +105,7 @@ class EventLog:
 
     def __init__(self, client: Callable[[], LoopBackend]) -> None:
         self._client = client
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         self._changed: Future[None] = Future()
         self._events: deque[Occurrence] = deque()
         self._since: int = NO_POSITION

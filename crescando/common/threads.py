@@ -78,12 +78,25 @@ def refuse_wait() -> None:
         raise OperationError(f"{CANNOT_WAIT}; the operation may still take effect", sqlstate="55006")
 
 
+class Mutex(_thread.RLock):  # type: ignore[misc]  # Only the stubs declare that class final.
+    """A reentrant lock that an interrupt cannot leave held at the start of a ``with`` block.
+
+    Python 3.14 runs signal handlers after the call of a built-in ``__enter__``, before the block is protected
+    (CPython issue 148874). It runs none after an attribute access, or on the return from a Python function.
+    """
+
+    _acquired = property(_thread.RLock.acquire)
+
+    def __enter__(self) -> bool:  # type: ignore[override]
+        return self._acquired  # type: ignore[no-any-return]
+
+
 _mutexes: set[ref[threading.RLock]] = set()
 
 
 def new_mutex() -> threading.RLock:
     """Return a lock for state that callers share with the store's thread; see `holds_mutex`."""
-    mutex = threading.RLock()  # Unlike a plain lock, it knows its owner.
+    mutex = Mutex()  # Unlike a plain lock, it knows its owner.
     _mutexes.add(ref(mutex, _mutexes.discard))
     return mutex
 

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 
 import crescando
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.common.threads import Mutex
 from crescando.dbapi.errors import ProgrammingError
 from crescando.session.store import Session
 
@@ -28,7 +29,7 @@ class SharedStore:
     def __init__(self, database: str) -> None:
         self._database = database
         # Held while closing too, so that the next connection waits for the directory's lock.
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         self._store: Session | None = None
         self._options: dict[str, Any] = {}
         self._n_users = 0

@@ -15,7 +15,6 @@ import os
 import shutil
 import stat
 import sys
-import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -23,7 +22,7 @@ from pathlib import Path
 from posixpath import basename, dirname
 from zlib import crc32
 
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.durability.disk import TEMP_SUFFIX, sync_directory, sync_file, unwritable
 from crescando.durability.format import MARKER
 from crescando.durability.lock import DirectoryLock, replaced
@@ -102,7 +101,7 @@ class LocalDisk(LocalSource):
         self.lock = lock
         self._thread = thread
         self._refusal: DiskError | None = None
-        self._mutex = threading.RLock()
+        self._mutex = Mutex()
         self._open_files: dict[str, _OpenFile] = {}  # At most one for each subdirectory.
         self._root_path, self._marker_path = str(self.root), str(self.root / MARKER)
         self._stamps: dict[str, _Stamp] = {}  # Of those two paths, as of their last `_verify`.

@@ -14,6 +14,8 @@ import sys
 import threading
 from collections.abc import Callable
 
+from crescando.common.threads import Mutex
+
 
 def _load_getcpu() -> Callable[[], int] | None:
     """Return a function that reports the calling thread's CPU, or None if the platform has none."""
@@ -46,7 +48,7 @@ class ThreadAffinity:
         self._original: set[int] = set()
         self._restricted: set[int] = set()
         """The temporary mask; `_original` is the one to restore, or empty if the mask is unchanged."""
-        self._lock = threading.Lock()
+        self._lock = Mutex()
 
     def on_sleep(self) -> None:
         """Record the current CPU. Called by the thread before it sleeps."""

@@ -8,7 +8,6 @@ depend on how a cluster is built.
 from __future__ import annotations
 
 import inspect
-import threading
 from asyncio import _get_running_loop, run_coroutine_threadsafe
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
@@ -42,7 +41,7 @@ from crescando.client.prepared import BoundOperation, submit_many
 from crescando.common.clock import time
 from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
-from crescando.common.threads import Future, cannot_wait, new_mutex
+from crescando.common.threads import Future, Mutex, cannot_wait, new_mutex
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
@@ -1287,7 +1286,7 @@ class Store[C](Session):
         self._serve = serve
         self._description = description
         self._sessions: dict[str, Session] = {}
-        self._sessions_lock = threading.Lock()
+        self._sessions_lock = Mutex()
         self._released: Future[None] = Future()
 
     def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> futures.Future[T]:

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING
 
+from crescando.common.threads import Mutex
 from crescando.errors import ClosedError, CrescandoError, StatementError
 from crescando.spark.files import shipped_certificate
 
@@ -94,19 +95,19 @@ class _ConnectionPool:
     """The reusable connections of this process, one per `ConnectionInfo`."""
 
     pooled: dict[ConnectionInfo, _PooledConnection] = field(default_factory=dict)
-    lock: threading.Lock = field(default_factory=threading.Lock)
-    connect_locks: dict[ConnectionInfo, threading.Lock] = field(default_factory=dict)
+    lock: Mutex = field(default_factory=Mutex)
+    connect_locks: dict[ConnectionInfo, Mutex] = field(default_factory=dict)
     """Held while connecting. One per cluster, so that an unresponsive cluster does not block the others."""
 
     def reset(self) -> None:
         """Discard the parent's connections and locks in a forked child, without closing them."""
-        self.pooled, self.lock, self.connect_locks = {}, threading.Lock(), {}
+        self.pooled, self.lock, self.connect_locks = {}, Mutex(), {}
 
     def acquire(self, target: ConnectionInfo, connect_s: float) -> _PooledConnection:
         from crescando import connect
 
         with self.lock:
-            connect_lock = self.connect_locks.setdefault(target, threading.Lock())
+            connect_lock = self.connect_locks.setdefault(target, Mutex())
         with connect_lock:
             found = self._add_user(target, None)
             if found is not None and not found.is_alive():

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from threading import Lock
+
+from crescando.common.threads import Mutex
 
 UNUSED_MAX = 320
 """The entries that a cache keeps although they have not been used again."""
@@ -22,7 +23,7 @@ class Probation:
     def __init__(self) -> None:
         self._unused: OrderedDict[Hashable, None] = OrderedDict()
         self._evicted: OrderedDict[int, None] = OrderedDict()
-        self._lock = Lock()
+        self._lock = Mutex()
 
     def note_use(self, key: Hashable) -> None:
         """End the probation of an entry."""
@@ -49,7 +50,7 @@ class RecentCache[T]:
 
     def __init__(self, weight_max: int) -> None:
         self._entries: OrderedDict[Hashable, tuple[T, int]] = OrderedDict()
-        self._weight, self._weight_max, self._lock = 0, weight_max, Lock()
+        self._weight, self._weight_max, self._lock = 0, weight_max, Mutex()
         self._probation = Probation()
 
     def get(self, key: Hashable) -> T | None:

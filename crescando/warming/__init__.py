@@ -21,6 +21,7 @@ from typing import Literal
 
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.common.threads import Mutex
 from crescando.engine import kernels
 from crescando.runtime.children import python_command
 from crescando.warming import cache, compiler, linked
@@ -40,11 +41,11 @@ _WAIT_S, _WAIT_POLL_S = 3.0, 0.05
 """numba holds the interpreter lock for about as long as this wait, which a short program cannot recoup."""
 
 _log = get_logger(__name__)
-_lock = threading.Lock()
+_lock = Mutex()
 _thread: threading.Thread | None = None
 _urgent: tuple[str, ...] | None = None
 """The modules to load first; None while nothing needs the kernels at once."""
-_loading = threading.RLock()
+_loading = Mutex()
 """Held while a module is imported. A fork would copy it half imported, with its locks and numba's held."""
 _awaits_compiler = False
 _linked: Literal["untried", "loaded", "unavailable"] = "untried"
@@ -278,7 +279,7 @@ def _run_compiler(directory: Path) -> None:
 def _reset_after_fork() -> None:
     """Let a forked child start a thread of its own, since the parent's does not exist there."""
     global _lock, _thread
-    _lock = threading.Lock()
+    _lock = Mutex()
     _loading.release()
     if kernels.active() == "numpy":
         _thread = None

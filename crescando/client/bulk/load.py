@@ -11,7 +11,6 @@ to settle its claims on identity counters, or that storage prepares.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -54,7 +53,7 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, result_steps
 from crescando.common.arguments import former_arguments
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
 from crescando.engine.statement.load_steps import PARTITION_MAX, LoadCount
@@ -151,7 +150,7 @@ class Load:
         """The result of the latest commit in the background."""
         self._dispatcher = dispatcher
         self._schema = schema
-        self._mutex = threading.Lock()
+        self._mutex = Mutex()
         self._pendings: dict[tuple[str, int], Pending] = {}
         self._own_parts: dict[tuple[int, bytes], PartReceipt] = {}
         self._n_steps = 0

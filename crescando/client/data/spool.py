@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-import threading
 from collections import deque
 from typing import IO, NamedTuple
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.data.room import array_bytes
+from crescando.common.threads import Mutex
 from crescando.engine.statement.relations import decode_copy, encode_copy
 from crescando.errors import ReadLostError
 from crescando.types import Position
@@ -44,7 +44,7 @@ class Spool:
     def __init__(self) -> None:
         self._pages: deque[Answer | _Extent] = deque()
         self._file: IO[bytes] | None = None
-        self._lock = threading.RLock()  # A signal handler may close a stream.
+        self._lock = Mutex()  # A signal handler may close a stream.
         self._file_bytes = self._file_bytes_max = self.memory_bytes = 0
         self.is_closed = self.lacks_file = False
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, NoReturn, Self
@@ -16,7 +15,7 @@ from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.signals import ends_work
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadLostError, StatementError
 
@@ -65,7 +64,7 @@ class AnswerStream:
         self._is_exhausted = False
         self._owner: object = None
         """Identifies the Arrow consumer that has taken rows, and so has the rest to itself."""
-        self._owner_lock = threading.Lock()  # DuckDB scans two exports in two threads.
+        self._owner_lock = Mutex()  # DuckDB scans two exports in two threads.
         self._batches: list[Any] = []
         """The unread Arrow batches of the current page, last first."""
 

@@ -48,7 +48,7 @@ from crescando.common.clock import time
 from crescando.common.forks import MARK, process_mark
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
-from crescando.common.threads import Future, in_one_step
+from crescando.common.threads import Future, Mutex, in_one_step
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
@@ -79,7 +79,7 @@ class LeaseRenewals:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = Mutex()
         self._due_s: OrderedDict[Hashable, float] = OrderedDict()
         """When each lease is next due, least recently renewed first."""
 
@@ -239,7 +239,7 @@ class Dispatcher:
         self.renewals = LeaseRenewals()
         self.unread = UnreadWrites(backend)
         self._process = process_mark()
-        self.lock: AbstractContextManager[object] = threading.Lock()
+        self.lock: AbstractContextManager[object] = Mutex()
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
         """The statement cache. Lookups need no lock; add entries with `cache`."""

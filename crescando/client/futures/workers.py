@@ -16,7 +16,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from crescando.common.clock import time
-from crescando.common.threads import Future, in_one_step, new_mutex
+from crescando.common.threads import Future, Mutex, in_one_step, new_mutex
 
 # Libraries that SQL loads on first use import this module, which fails after the main thread has returned.
 with suppress(RuntimeError):
@@ -58,7 +58,7 @@ class _Spares:
 
     def reset(self) -> None:
         """Forget all threads, which a forked process does not have."""
-        self._lock, self._idle, self._owners = threading.Lock(), list[_Worker](), set[object]()
+        self._lock, self._idle, self._owners = Mutex(), list[_Worker](), set[object]()
 
     def keep_for(self, owner: object) -> None:
         """Keep threads after their work, until `release`."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from threading import Lock
 from time import time
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
@@ -10,6 +9,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.common.threads import Mutex
 from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.errors import PostgresError
 from crescando.sql.clock import ACTUAL, Clock
@@ -105,7 +105,7 @@ class Clocks:
 
     def __init__(self) -> None:
         self._clocks = WeakKeyDictionary[Dispatcher, Clock]()
-        self._lock = Lock()
+        self._lock = Mutex()
 
     def of(self, dispatcher: Dispatcher) -> Clock:
         """Return the clock for a statement. The first one of a transaction fixes its time."""

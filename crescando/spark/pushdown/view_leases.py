@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Iterable
 
+from crescando.common.threads import Mutex
 from crescando.spark.files import recall
 from crescando.spark.snapshots import Snapshot
 
@@ -19,7 +20,7 @@ class ViewLeases:
     def __init__(self) -> None:
         self._snapshots: list[Snapshot] = []
         self._is_running = False
-        self._lock = threading.Lock()
+        self._lock = Mutex()
 
     def keep(self, frames: Iterable[str]) -> None:
         """Replace the ids of the frames to renew. Those that have no snapshot yet are ignored."""

@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -28,7 +27,7 @@ from crescando.client.execution.locks import Locked, interruptibly, table_of
 from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, completion_steps, result_steps, wait
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.errors import (
     OUTDATED,
     ClosedError,
@@ -107,7 +106,7 @@ class Draft:
         self._was_deferrable = False
         """Whether `can_defer` held for the latest new entry. A single table needs no reserved ids."""
         self._process = self._backend.process
-        self._mutex = threading.RLock()
+        self._mutex = Mutex()
         self.is_used = self.is_closed = self._is_copying = self._needs_release = False
         self.error: CrescandoError | None = None
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-import threading
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crescando.common.threads import Mutex
 from crescando.errors import ReadCancelledError, ReadFailedError
 from crescando.memory import host_memory
 from crescando.memory.pool import POOL
@@ -30,7 +30,7 @@ class MemoryLimit:
 
     def __init__(self, root: Any, errors: type[Exception]) -> None:
         self._cursor, self._errors = root.cursor(), errors
-        self._lock, self._pid = threading.Lock(), os.getpid()
+        self._lock, self._pid = Mutex(), os.getpid()
         self._shown, self._bytes_max = root.execute(
             "SELECT current_setting('memory_limit') AS size, parse_formatted_bytes(size)"
         ).fetchall()[0]

@@ -6,13 +6,13 @@ count the copies. A filter on the window's input therefore measures the partitio
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
 from zlib import crc32
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.threads import Mutex
 from crescando.engine.guard import BATCH_BYTES
 from crescando.query.execute.analytic.long_values import VECTOR_ROWS
 from crescando.query.logical import plan
@@ -45,7 +45,7 @@ class PartitionSizes:
     """The partitions of one call of a window function. It is thread-safe."""
 
     def __init__(self, n_threads: int) -> None:
-        self._n_threads, self._lock = n_threads, threading.Lock()
+        self._n_threads, self._lock = n_threads, Mutex()
         self._bytes, self._rows = np.zeros((2, 1 << _BUCKET_BITS), np.int64)
 
     def add(self, hashes: NDArray[np.uint64], sizes: NDArray[np.int64]) -> int:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.stamps import Stamps, new_nonce, stamp_request, stamps_of
+from crescando.common.threads import Mutex
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.errors import PluginError, RefusedError
 from crescando.memory.pool import POOL
@@ -52,7 +53,7 @@ class SharedExtracts:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[_Key, _SharedExtract] = OrderedDict()
-        self._lock, self._reading = threading.Lock(), threading.Lock()
+        self._lock, self._reading = Mutex(), threading.Lock()
         self._has_stamps = True
         POOL.add_cache(self)
 

@@ -6,7 +6,6 @@ stamps change, so a table is sent once per version.
 
 from __future__ import annotations
 
-import threading
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.turnstile import Turnstile
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
+from crescando.common.threads import Mutex
 from crescando.engine.statement.relations import encode_copy, narrowed
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import ReadOutcome, Request
@@ -107,7 +107,7 @@ class Copies:
         self._histories: defaultdict[int, _StampHistory] = defaultdict(_StampHistory)
         self._oversized: set[TableSchema] = set()
         self.turnstile = Turnstile(COPYING_ROUNDS)
-        self._lock = threading.Lock()
+        self._lock = Mutex()
 
     def current(
         self, reader: Reader, schemas: Sequence[TableSchema], is_wanted: Callable[[int], bool]

@@ -11,7 +11,6 @@ Benchmark for the thresholds: ``bench-joins``.
 
 from __future__ import annotations
 
-import threading
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
@@ -30,7 +29,7 @@ from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
 from crescando.common.signals import ends_work, refuse_reentry
-from crescando.common.threads import Future
+from crescando.common.threads import Future, Mutex
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
@@ -157,7 +156,7 @@ class JoinScheduler:
     """Runs the shared joins of a session and its subsessions. It is thread-safe."""
 
     def __init__(self, statistics: JoinStatistics) -> None:
-        self.lock = threading.RLock()
+        self.lock = Mutex()
         self._statistics = statistics
         self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
         self._lanes: dict[Hashable, _Lane] = {}
