@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -20,10 +20,11 @@ from benchmarks.peers.lane import Lane, key_of
 from benchmarks.peers.nats import NatsLane
 from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import Load, Trio
+from crescando.nodes.launch.run_directory import is_alive
 from tests.scale import full_only
 
 ROOT = Path(__file__).parents[2]
-EXIT_LIMIT_MS = 120_000
+EXIT_LIMIT_S = 120
 
 
 def installed(peer: Peer) -> Peer:
@@ -34,16 +35,10 @@ def installed(peer: Peer) -> Peer:
 
 def wait_exit(pid: int) -> bool:
     """Tell whether a process ends in time."""
-    try:
-        handle = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return True
-    try:
-        poll = select.poll()
-        poll.register(handle, select.POLLIN)
-        return bool(poll.poll(EXIT_LIMIT_MS))
-    finally:
-        os.close(handle)
+    end_s = time.monotonic() + EXIT_LIMIT_S
+    while is_alive(pid) and time.monotonic() < end_s:
+        time.sleep(0.05)
+    return not is_alive(pid)
 
 
 @full_only

@@ -474,7 +474,7 @@ def parse(text: str, target: DataType) -> Any:
             if not re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", text):
                 return bad
             return date.fromisoformat(text).toordinal() - EPOCH_DAY
-        day, clock = r"[0-9]{4}-[0-9]{2}-[0-9]{2}", r"[0-9]{2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,6})?)?"
+        day, clock = r"[0-9]{4}-[0-9]{2}-[0-9]{2}", r"(?!24)[0-9]{2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,6})?)?"
         zone = "(Z|[+-][0-9]{2}(:[0-9]{2})?)?" if target is DataType.TIMESTAMP else ""
         if not re.fullmatch(f"{day}([T ]{clock}{zone})?", text):
             return bad

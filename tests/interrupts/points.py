@@ -60,11 +60,11 @@ def _trace(action, visit, only=None):
         # An error of the tracer would end a generator without running its handlers.
         if not frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_COROUTINE):
             at(frame, ENTRY)
+        frame.f_trace = on_instruction  # Python instruments the opcodes only of a frame that has a tracer.
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
         return on_instruction
 
     gc.disable()  # The finalizers of other tests are not part of the call.
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`.
     sys.settrace(on_call)
     try:
         action()

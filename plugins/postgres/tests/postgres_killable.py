@@ -72,22 +72,22 @@ def toast_values_lost():
 
 def serve(pipe, arguments, plant, log):
     """Run the command; send its URL, and then the stored catalog in reply to each message."""
-    original = command._serve
+    original = service.serve
 
     def reply(backend):
         while True:
             pipe.recv()
             pipe.send(backend.layout().result()[1].catalog)
 
-    def run(server, announcement, **options):
+    def run(server, *arguments, **options):
         threading.Thread(target=reply, args=(server.store._dispatcher.backend,), daemon=True).start()
-        original(server, announcement, **options)
+        original(server, *arguments, **options)
 
     if log:
         logging.basicConfig(filename=log, format="%(asctime)s %(message)s")
     if plant:
         globals()[plant]()
-    command._serve = run
+    service.serve = run
     service.announce = lambda line: pipe.send(line.removeprefix("listening on "))
     command.main(["--listen=127.0.0.1:0", *arguments])
 

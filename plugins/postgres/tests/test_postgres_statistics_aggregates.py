@@ -1,5 +1,6 @@
 """Variances, covariances and regressions, which storage computes, compared with PostgreSQL."""
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -80,7 +81,8 @@ def test_storage_agrees_with_postgresql(both, query):
         found, expected = (each.execute(query).fetchall() for each in both)
     assert not run.called
     # PostgreSQL's own rounding errors grow with the offset of the values.
-    assert found == [pytest.approx(row, rel=1e-6, abs=0, nan_ok=True) for row in expected]
+    close = partial(pytest.approx, rel=1e-6, abs=0, nan_ok=True)
+    assert found == [tuple(None if each is None else close(each) for each in row) for row in expected]
 
 
 def test_squares_beyond_the_range_of_floats(both):

@@ -51,7 +51,8 @@ def engine(store):
 
 
 def moved(query):
-    return query.format(f"sold >= '{np.datetime64('1970-01-09T00:00:00') + next(NUMBERS)}'")
+    start = np.datetime64("1970-01-09T00:00:00") + np.timedelta64(next(NUMBERS), "s")
+    return query.format(f"sold >= '{start}'")
 
 
 def scanned(store, engine, query):
