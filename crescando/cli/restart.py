@@ -149,6 +149,11 @@ def _by_command(template: str, timeout_s: float) -> Callable[[NodeEntry], None]:
             status = subprocess.run(command, stdout=2, timeout=timeout_s, check=False).returncode
         except subprocess.TimeoutExpired:
             raise DeadlineError(f"'{shlex.join(command)}' did not finish within {timeout_s:g} s") from None
+        except OSError as error:
+            raise SpecError(
+                f"--exec cannot run {command[0]!r}: {error.strerror}; the command runs without a shell, "
+                'so write sh -c "..." if it needs one'
+            ) from error
         if status:
             raise CrescandoError(
                 f"the rolling restart stopped at {entry.node}: '{shlex.join(command)}' exited "

@@ -148,6 +148,8 @@ def test_readiness_and_handover_without_automatic_repair(capsys):
         assert main(["status", "--wait", WAIT]) == 0
         assert main(["restart", "--rolling", "s1", "--exec", "false {node}"]) == 2
         assert "'false s1' exited with status 1" in capsys.readouterr().err
+        assert main(["restart", "--rolling", "s1", "--exec", "no-such-program {node} && true"]) == 2
+        assert "--exec cannot run 'no-such-program'" in capsys.readouterr().err
 
         nodes.stop("s1")
         nodes["s2"].terminate()
