@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 SIMULATE = "{python} -m crescando.testing soak --seeds {seeds} --world"
 PYTEST = "CRESCANDO_TEST_FULL=1 {python} -m pytest -q -n 2 --timeout 0"
-UPGRADE = "{python} -m tests.releases.upgrade_run --rows {seeds}"
+UPGRADE = "{python} -m benchmarks.upgrade --rows {seeds}"
 
 
 class Soak(NamedTuple):

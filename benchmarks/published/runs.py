@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import re
 import subprocess
 import sys
@@ -56,6 +57,9 @@ RUNS = {
     "web": Run("web", "", figures.web),
     "by_tenant": Run("clusters", "tenants --stages 3", figures.clusters),
     "by_id": Run("clusters", "tenants --stages 3 --partition-by id", figures.clusters),
+    "partitions": Run("partitions", "", figures.unchanged),
+    "round_trips": Run("round_trips", "", figures.unchanged),
+    "upgrade": Run("upgrade", "", figures.unchanged),
     "spark": Run("spark", "", figures.spark),
     "order": Run("order", "--only tls etcd nats", figures.order),
 }
@@ -72,6 +76,7 @@ def _setting() -> dict[str, Any]:
     processors = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return {
         "crescando": crescando.__version__,
+        "python": platform.python_version(),
         "postgresql": next(iter(re.findall(r"\d+\.\d+", postgres)), None),
         "duckdb": version("duckdb"),
         "processor": next(iter(processors), None),

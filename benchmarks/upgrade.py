@@ -13,6 +13,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.report import save
 from tests.releases.checkouts import ROOT, TODAY
 from tests.releases.hosts import running_hosts
 from tests.releases.hosts_installations import PREVIOUS, from_wheels
@@ -27,7 +28,7 @@ SPARK_ROWS = 10_000
 
 
 def upgrade_under_load(hosts, n_rows):
-    """Run all steps, print the report, and check the clients' records against the stored rows."""
+    """Run all steps, print the report, and return its figures once the stored rows have been checked."""
     loads = [PythonLoad(hosts, n_rows), PgbenchLoad(hosts), SparkLoad(hosts, SPARK_ROWS)]
     with ExitStack() as stack:
         for load in loads:
@@ -49,16 +50,21 @@ def upgrade_under_load(hosts, n_rows):
         finally:
             for load in loads:
                 load.finish()
-            report(hosts.events(), loads, started)
+            figures = report(hosts.events(), loads, started)
     for load in loads:
         load.check_writes(hosts.new)
     print("no acknowledged write is lost")
     print(f"verify found no difference in {hosts.verify():,} rows")
     assert not any(load.failures() for load in loads), "operations have failed"
+    return figures
 
 
 def report(events, loads, started):
-    """Print the steps, and for each kind of operation since `started` its count and longest wait."""
+    """Print the steps, and for each kind of operation since `started` its count and longest wait.
+
+    Return these figures, by client and kind.
+    """
+    figures = {}
     print("\nSteps")
     for event in events:
         if event.time >= started:
@@ -70,6 +76,11 @@ def report(events, loads, started):
             of_kind = [each for each in operations if each.kind == kind]
             waits_s = [each.wait_s for each in of_kind]
             longest = max(of_kind, key=lambda each: each.wait_s)
+            figures[f"{load.name.lower()}_{kind}"] = {
+                "calls": len(waits_s),
+                "median_s": statistics.median(waits_s),
+                "longest_s": longest.wait_s,
+            }
             step = max(event for event in events if event.time <= longest.started)
             print(
                 f"{load.name} {kind}: {len(waits_s):,} calls, median {statistics.median(waits_s):.3f} s, "
@@ -78,13 +89,15 @@ def report(events, loads, started):
                 f"'{step.description}'"
             )
         print(f"{load.name}: {len(load.failures())} failures", *load.failures()[:20], sep="\n  ")
+    return figures
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.upgrade", description=__doc__)
     parser.add_argument("--rows", type=int, default=20_000_000, help="rows of the largest table")
     parser.add_argument("--in-memory", action="store_true", help="run without a data directory")
     parser.add_argument("--regions", action="store_true", help="place the rows with plugins/regions")
+    parser.add_argument("--out", type=Path, help="write the figures to this JSON file")
     args = parser.parse_args()
     if reason := missing("java", "pgbench", "psql"):
         return reason
@@ -96,7 +109,7 @@ def main():
     )
     options = {"is_durable": not args.in_memory, "has_regions": args.regions, "timeout_s": TIMEOUT_S}
     with running_hosts(folder, old, new, **options) as hosts:
-        upgrade_under_load(hosts, args.rows)
+        save(args.out, "upgrade.json", upgrade_under_load(hosts, args.rows))
     shutil.rmtree(folder)
     return 0
 
