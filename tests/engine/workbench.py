@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import cProfile
+import sys
 from typing import Any
 
 from crescando.engine.base import Failed, Results
@@ -126,6 +126,16 @@ class Bench:
 
 def count_calls(function, *arguments):
     """Return a function's result and its number of calls, a measure of work that ignores machine speed."""
-    profile = cProfile.Profile()
-    result = profile.runcall(function, *arguments)
-    return result, sum(entry.callcount for entry in profile.getstats())
+    n_calls = 0
+
+    def count(frame, event, argument):
+        nonlocal n_calls
+        n_calls += event in ("call", "c_call")
+
+    # cProfile would also count the calls of other threads.
+    sys.setprofile(count)
+    try:
+        result = function(*arguments)
+    finally:
+        sys.setprofile(None)
+    return result, n_calls
