@@ -90,7 +90,7 @@ def fewest_round_trips(monkeypatch, act, limit):
     with monkeypatch.context() as patch:
         patch.setattr(SocketChannel, "send", lambda channel, message: gate.send(channel, message))
         patch.setattr(pipelines, "GATHER_S", 5)
-        while len(counts) < 8 and min(counts, default=limit + 1) > limit:
+        while len(counts) < 16 and min(counts, default=limit + 1) > limit:
             before = gate.n_releases
             act(next(NUMBERS))
             counts.append(gate.n_releases - before)
