@@ -34,7 +34,7 @@ def block(page, beginning):
 def test_three_hosts_with_two_servers(tmp_path):
     on_host, on_operator = block("cluster.md", "cd cluster").splitlines()
     server = block("postgres.md", "crescando-postgres --db crescando://").split(" --ssl-cert")[0]
-    url = block("postgres.md", "postgresql://crescando@db1").partition("?")[0]
+    url = block("postgres.md", "postgresql://crescando@db1").strip()
     steps = [
         LOCAL_HOSTS,
         block("cluster.md", "crescando hosts init"),

@@ -19,7 +19,7 @@ from tests.scale import full_only
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "scaling.md").read_text(encoding="utf-8")
-_, ONE_HOST, BACK = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+ONE_HOST, BACK = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 (ADDED,) = re.findall(r"`(crescando add-node .*? db4:7422)`", PAGE)
 (URL,) = re.findall(r"```text\n(postgresql:.*?)\n```", PAGE)
 
