@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import msgspec
 
-VERSION = "0.8.0.dev0"
+VERSION = "0.8.0"
 
 LEVEL = 11
 """The level of this release."""
