@@ -62,8 +62,8 @@ class ClientLimits:
     basic_reads : int
         Maximum number of basic reads in flight, which one message may exceed; further reads wait.
     beside_bytes : int
-        Maximum total size of the bulk load chunks in flight. Chunks are sent directly to storage
-        processes, bypassing the log.
+        Advanced. Maximum total size of the bulk load chunks in flight. Chunks are sent directly to
+        storage processes, bypassing the log.
     beside_s : float
         Time without progress that a bulk load waits for the acknowledgment of a chunk or the complete load.
     unreachable_s : float
@@ -145,7 +145,7 @@ class StorageLimits:
         Memory held only by pinned snapshots above which those of transactions expire, oldest first, and
         new pins are refused.
     pinned_s : float
-        Time a cycle may spend on pinned reads when no other operations are waiting.
+        Advanced. Time a cycle may spend on pinned reads when no other operations are waiting.
     copy_window_bytes : int
         Flow control window of one incoming range transfer: the data that may be in flight or not yet
         applied.

@@ -69,8 +69,8 @@ class SocketLimits:
     handshake_bytes_max : int
         Maximum frame size during the handshake.
     half_open_max : int
-        Maximum number of incomplete handshakes. Above it, the oldest one from the address with the
-        most is dropped, so that responsive peers can still connect.
+        Advanced. Maximum number of incomplete handshakes. Above it, the oldest one from the address with
+        the most is dropped, so that responsive peers can still connect.
     half_open_of_address_max : int
         Maximum number of incomplete handshakes from one address.
     sessions_of_certificate_max : int
@@ -85,7 +85,8 @@ class SocketLimits:
     redial_s_max : float
         Upper bound on the reconnect delay after repeated failures.
     denied_s_max : float
-        Upper bound on the delay after a permanent refusal. Attempts during the delay fail immediately.
+        Advanced. Upper bound on the delay after a permanent refusal. Attempts during the delay fail
+        immediately.
     refresh_s : float
         Interval between checks for changed certificate files.
     """
