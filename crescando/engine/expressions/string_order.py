@@ -2,6 +2,10 @@
 
 The functions use the dictionary's ranks where those are cheap, and otherwise compare bytes.
 
+Codes do not sort as their strings do, and ranking them sorts the whole dictionary. Ranks are therefore built
+only for a dictionary of up to about a million strings, once the comparisons have cost about as much. A cycle
+ranks a larger one only to index the range predicates of many operations.
+
 Benchmark for the thresholds: ``bench-functions``.
 """
 

@@ -2,6 +2,15 @@
 
 Maintenance takes most steps. Operations take some in proportion to the strings that they have added, so that
 the work keeps pace with any writer, and a small table needs no maintenance.
+
+Since a store may be open too briefly for any step, opening completes the pending work, and closing cleans up
+the dictionaries of short tables. Replicas clean up independently, since codes never affect a result.
+
+Storage frees unused strings at once when they take more than the room below the watermark, and then recodes a
+table together with its forks. An open branch holds codes, so a write that runs out of memory on its branch
+closes it, and is prepared once more after the cleanup. Rebuilding a dictionary that a pin retains frees
+nothing, so it waits until the pin ends, three quarters of the dictionary are unused, or a write would be
+refused.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The planner's rules in their order, and the driver that applies them before a path is chosen."""
+"""The planner's rules in their order, and the driver that applies them before a path is chosen.
+
+To add a rule:
+
+1. Write a function in a module of this package. A rule for an operator receives it, and returns it or its
+   replacement, without other effects. A rule for a `Subquery` or an `Aggregation` changes that in place. A
+   rule for a `Query` also receives the `Typing`, and calls ``query.rewrite(root)``.
+2. End its docstring with ``Before:`` and ``After:``, each followed by a query on the tables of
+   ``tests/query/conftest.py``.
+3. Add it to `RULES`, with its pass and the class of its subject.
+4. Run ``python -m tests.query.plans``, review the changes of ``plans.txt``, and run the tests in
+   ``tests/query/plans`` and ``tests/query/rewrite``. They check that the rule changes the plan of its
+   example, but no type or result.
+"""
 
 from __future__ import annotations
 

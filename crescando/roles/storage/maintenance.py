@@ -11,6 +11,17 @@ Invariants:
 - A long cycle of operations is followed by several of maintenance, whose share would otherwise fall as the
   tables grow.
 - A repair that restores replicas, or the branch of a waiting client, gets a third of the time at least.
+
+These steps are not short, because they grow with the data:
+
+- A split moves the rows of open loads and of an engine plug-in. If the balancer or a routing plug-in begins
+  it, it also reads all partition keys of the range.
+- A lookup reads the keys of all segments that have no index yet.
+- When memory is short, deleted rows and unused strings are freed at once, since writes would be refused
+  meanwhile.
+- A load, a transfer or a write rehashes a dictionary if it needs the room before the upkeep has made it. The
+  first string of over 255 bytes rewrites the dictionary's offsets.
+- A cleanup finishes at once if writes outpace it, such as by adding more strings than the table has rows.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A literal in a condition, a limit or a stored value is always *lifted*. One else
 a time, is an integer that a WITH query only names, or has been seen to vary, because planners can use its
 value. All such literals with one spelling then share their parameters, so that an output still matches its
 copy in GROUP BY.
+
+Translation code that reads a literal must record that: ``pinned`` for its value, or ``inspected`` for a
+property of it. If a shared plan fails, the statement is bound as written, so that the error quotes it.
 """
 
 from __future__ import annotations

@@ -13,6 +13,31 @@ this order, in which each imports only earlier ones:
 
 `problems` and `status` define the errors and reports that all of them use. `preflight` implements `check`,
 `verification` implements `verify`, and `command` has the command-line options.
+
+These properties of a source shape the design:
+
+- The source must not wait for the follower. A connection that reports a flush position can become a
+  synchronous standby. Unless ``synchronous_standby_names`` names it, the follower therefore reports none, and
+  advances the slot by SQL. It acknowledges only stored positions, so a slot that is ahead of the store
+  reveals lost changes.
+- The log contains no DDL. The follower polls a hash of ``xmin`` over each object's catalog rows, and reads
+  the affected definitions in the same snapshot. A commit can reach the log before it becomes visible, so a
+  batch is applied only once the catalog shows every migration in it. If the log lacks the data for a change,
+  the table is copied again.
+- Reconnecting is expensive, because the source decodes its open transactions again. The follower retains
+  unstored messages, and replays them after DDL.
+- One table must not stop the others. A stalled table records its last position. Plans that combine different
+  positions are refused, since the source never had that state. The position is also part of a statement's
+  shape, so that older plans become stale.
+- Rows do not record their partition. Partitions share one stored table, and each is a view that applies its
+  partition constraint. The same constraint selects the rows to delete when a partition is removed.
+- The log can omit unchanged values. The follower omits them from its upsert too, and reads them only if the
+  key changes. Storage cannot select one of several equal rows, so a delete in a table without a key removes
+  them all and inserts the surplus again.
+- Each change of the store's catalog takes time for all entries. Hidden tables, keys and independent views are
+  therefore created in batches, and small tables are inserted instead of loaded.
+- Verification must not stop writes. A temporary slot fills a scratch store and advances it to the position of
+  the follower's pinned tables. Their row hashes are then compared.
 """
 
 from importlib import import_module

@@ -1,4 +1,11 @@
-"""Chooses how a distributed join runs, by the bytes that each way would move."""
+"""Chooses how a distributed join runs, by the bytes that each way would move.
+
+A step that might be large is capped or counted first. After a row error, the join runs again as it was
+written, since an early group can evaluate rows that a join would drop.
+
+A larger table gets a whole copy once its steps have cost three times as much without a change. A *stamp*, a
+random number that changes with the table, shows whether that copy is still valid.
+"""
 
 from __future__ import annotations
 
