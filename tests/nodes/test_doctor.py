@@ -6,6 +6,7 @@ import datetime
 import resource
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,6 +17,7 @@ from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.launch import doctor
 from crescando.nodes.launch.doctor import CheckResult, run_checks
+from crescando.nodes.launch.ring_summary import RingSummary
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from tests.nodes.clusters import write_cluster
 
@@ -65,6 +67,21 @@ def test_a_node_of_another_protocol_is_reported_instead_of_its_port(file: Cluste
     assert fault.what == "versions"
     assert fault.text.startswith("s2 at")
     assert "version 3, expected 2" in fault.text
+
+
+def test_a_router_that_is_down_is_not_mistaken_for_a_small_cluster(tmp_path):
+    path = tmp_path / "cluster.toml"
+    path.write_text("[routers]\ncount = 3\n")
+    leader = SimpleNamespace(
+        described=SimpleNamespace(routers=("r1", "r2")), host=SimpleNamespace(lead="r1", process="r1")
+    )
+    ring = RingSummary(n_members=3, promised=3, promised_after_restart=3, setting=3, is_running=True)
+
+    results = doctor._check_topology(read_cluster_file(path), ring, [leader])
+
+    (warning,) = (each for each in results if each.grade == "warning")
+    assert warning.text.startswith("the voting routers are down to 2 of 3")
+    assert warning.fix.startswith("start the routers that are down")
 
 
 def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:

@@ -152,7 +152,8 @@ def _check_topology(
         x.described.routers for x in responding if x.described and x.host and x.host.lead == x.host.process
     )
     n_listed = sum(entry.role == "router" for entry in file.entries)
-    n_routers = len(next(groups, ())) or min(file.spec.routers, n_listed)
+    n_configured = min(file.spec.routers, n_listed)
+    n_routers = len(next(groups, ())) or n_configured
     n_supers = sum(entry.role == "super" for entry in file.entries)
     yield CheckResult(
         "cluster",
@@ -164,7 +165,14 @@ def _check_topology(
     for what, n in (("routers", n_routers), ("supers", n_supers)):
         if what == "routers" and file.spec.consensus != "multipaxos":
             continue  # A plug-in can have other quorums, such as a majority in each site.
-        if n < 3:
+        if what == "routers" and n < 3 <= n_configured:
+            yield CheckResult(
+                "cluster",
+                "warning",
+                f"the voting routers are down to {n} of {n_configured}, which tolerates no further failure",
+                "start the routers that are down; if they are running, see: crescando routers add",
+            )
+        elif n < 3:
             yield CheckResult(
                 "cluster",
                 "warning",
