@@ -74,6 +74,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser = follow.Parser(
         prog=PROGRAM, description="Serve a crescando store to PostgreSQL clients.", allow_abbrev=False
     )
+    parser.add_argument("--version", action="version", version=f"{PROGRAM} {crescando.__version__}")
     add = parser.add_argument_group("store").add_argument
     add(
         "--db",

@@ -65,6 +65,13 @@ def test_a_signal_shuts_the_server_down_cleanly(tmp_path, number, monkeypatch):
 
 
 @pytest.mark.full
+def test_the_version_is_printed_without_other_options(capsys):
+    with pytest.raises(SystemExit) as ended:
+        main(["--version"])
+
+    assert (ended.value.code, capsys.readouterr().out) == (0, f"crescando-postgres {crescando.__version__}\n")
+
+
 def test_given_passwords_are_used_and_never_printed(tmp_path, monkeypatch):
     monkeypatch.setenv("CRESCANDO_PASSWORD", "secret-overridden")
     monkeypatch.setenv("CRESCANDO_READONLY_PASSWORD", "secret-reading")
