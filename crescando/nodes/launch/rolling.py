@@ -132,7 +132,8 @@ class RollingRestart:
             if node.entry in group and node.described and node.described.version != self.version:
                 raise SpecError(
                     f"{node.entry.node} on {node.entry.host} has restarted, but runs crescando "
-                    f"{node.described.version} instead of {self.version}; point its service at that version"
+                    f"{node.described.version} instead of {self.version}; make its service, or the --exec "
+                    "command, start that version"
                 )
 
     def _check_routers_stayed(self, group: Sequence[NodeEntry], before: Health, after: Health) -> None:
