@@ -2,7 +2,7 @@
 
 - Living in an application's process: `clock`, `dates`, `threads`, `signals`, `logs`, `forks` and `cgroups`.
 - Values that cross the layers: `scopes` and `segment_format`.
-- Small tools: `arguments`, `slices` and `timers`.
+- Small tools: `arguments`, `paths`, `slices` and `timers`.
 
 The store shares its process with an application, so all layers follow these rules:
 
