@@ -78,8 +78,8 @@ class Cluster:
         self._n_nodes = ROUTERS + storages + standbys + 1
         try:
             settings = f"replication = {replication}\nrestart = {str(restarts).lower()}\n"
-            if is_durable:
-                settings += "data_dir = 'data'\n"
+            if not is_durable:
+                settings += "data_dir = ':memory:'\n"
             self._start(storages, standbys, settings + more_toml)
         except BaseException:
             self.close()

@@ -40,6 +40,11 @@ COMPONENTS = ("transport", "consensus", "routing", "engine", "placement")
 """The settings that select a plug-in."""
 
 
+def default_min_replicas(replication: int) -> int:
+    """Return two if a range can still lose a replica then, and otherwise one."""
+    return 2 if replication >= 3 else 1
+
+
 def _checked_labels(labels: object) -> dict[str, dict[str, str]]:
     """Return a copy, so that the caller cannot change the labels of a running store."""
     example = "as in {'s1': {'region': 'eu'}}"
@@ -126,9 +131,9 @@ class ClusterSpec:
         Labels of storage nodes, for placement and routing plug-ins: ``{"s1": {"region": "eu"}}``.
     reuse : bool
         Whether storage processes keep the partial results of grouping scans for later queries.
-    min_replicas : int
+    min_replicas : int, optional
         The fewest replicas that may acknowledge a write. Rows with fewer live replicas are read-only, unless
-        the replication itself is lower.
+        the replication itself is lower. The default is 2 with three or more replicas, and otherwise 1.
 
     Raises
     ------
@@ -157,7 +162,7 @@ class ClusterSpec:
     placement: Choice | None = None
     labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict, hash=False)
     reuse: bool = True
-    min_replicas: int = 1
+    min_replicas: int | None = None
 
     def choices(self) -> dict[str, Choice]:
         """Return the selected plug-ins by kind."""
@@ -171,6 +176,8 @@ class ClusterSpec:
     def __post_init__(self) -> None:
         for name in ("routers", "storages", "supers", "replication", "min_replicas", "scan_threads"):
             value = getattr(self, name)
+            if name == "min_replicas" and value is None:
+                continue
             if isinstance(value, bool) or not isinstance(value, int) or value < 1:
                 raise SpecError(f"{name} must be an integer of at least 1, not {value!r}")
         if isinstance(self.standby_routers, bool) or not self.standby_routers >= 0:

@@ -31,6 +31,7 @@ Run = Callable[[list[Call], int], Outcomes]
 
 CLUSTER = """
 cluster.replication = 1
+cluster.data_dir = ":memory:"
 routers.count = 1
 storages.count = 1
 supers.count = 1

@@ -70,7 +70,7 @@ def register(commands: Any) -> None:
     up.add_argument(
         "--found",
         action="store_true",
-        help="with --node or in a host's folder, without data_dir: found a new cluster instead of joining a "
+        help="with --node or in a host's folder: found a new in-memory cluster instead of joining a "
         "running one; use only on the first start",
     )
     up.add_argument(
@@ -84,20 +84,19 @@ def register(commands: Any) -> None:
         type=lambda names: names.split(","),
         default=[],
         metavar="NAME[,NAME...]",
-        help="with data_dir: recover without these nodes, whose host is permanently lost; refused unless "
+        help="recover without these nodes, whose host is permanently lost; refused unless "
         "the other nodes cover every key range",
     )
     up.add_argument(
         "--accept-loss",
         action="store_true",
-        help="with data_dir: recover although directories that are empty, damaged or rolled back may have "
-        "held later writes",
+        help="recover although directories that are empty, damaged or rolled back may have held later writes",
     )
     up.set_defaults(run=_up)
 
     down = commands.add_parser(
         "down",
-        help="stop the nodes started from this directory; a whole cluster without data_dir loses its rows",
+        help="stop the nodes started from this directory; a whole in-memory cluster loses its rows",
     )
     down.add_argument(
         "-f",

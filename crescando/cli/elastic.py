@@ -22,6 +22,7 @@ from crescando.errors import DeadlineError, SpecError
 from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
+    from crescando.nodes.clusterfile import ClusterFile
     from crescando.protocol.branches import PreparationProgress
 
 MOVE_TIMEOUT_S = 3600.0
@@ -203,11 +204,27 @@ def _plan(args: argparse.Namespace) -> int:
 
 
 def _change(args: argparse.Namespace) -> int:
-    with _cluster(args) as cluster:
-        await_move(getattr(cluster, args.command)(**_options(args, *_OPTIONS)), args)
+    file, folder = find_file(args.file)
+    with connected(file, folder) as store:
+        cluster: Any = store.cluster
+        with following_replication(cluster, file):
+            await_move(getattr(cluster, args.command)(**_options(args, *_OPTIONS)), args)
         while args.command == "rebalance" and args.process is None and _can_separate(cluster):
             await_move(cluster.rebalance(), args)
     return 0
+
+
+@contextmanager
+def following_replication(cluster: Any, file: ClusterFile) -> Iterator[None]:
+    """Keep ``min_replicas`` at its default, if it is there, when a move changes the number of replicas."""
+    from crescando.administration.status import replication_of
+    from crescando.spec import default_min_replicas
+
+    before = cluster.config()
+    yield
+    old, new = (default_min_replicas(replication_of(each)) for each in (before, cluster.config()))
+    if file.spec.min_replicas is None and before.membership.min_replicas == old != new:
+        cluster.set_min_replicas(new)
 
 
 def _can_separate(cluster: Any) -> bool:

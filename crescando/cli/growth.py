@@ -9,7 +9,7 @@ from contextlib import chdir
 from typing import TYPE_CHECKING, Any
 
 from crescando.cli.clusters import connected, find_file
-from crescando.cli.elastic import POLL_S, add_move_command, await_move
+from crescando.cli.elastic import POLL_S, add_move_command, await_move, following_replication
 from crescando.errors import DeadlineError, SpecError
 
 if TYPE_CHECKING:
@@ -50,11 +50,13 @@ def _add_node(args: argparse.Namespace) -> int:
         file, entry = add_storage(file, args.address, roster)
         print(f"added {entry.node} at {entry.address} to {file.path}", file=sys.stderr, flush=True)
         await_member(cluster, entry, _have_started(file, entry, args.timeout))
-        assign_rows(cluster, entry, args)
+        assign_rows(cluster, file, entry, args)
     return 0
 
 
-def assign_rows(cluster: RemoteCluster, entry: NodeEntry, args: argparse.Namespace) -> None:
+def assign_rows(
+    cluster: RemoteCluster, file: ClusterFile, entry: NodeEntry, args: argparse.Namespace
+) -> None:
     """Assign a new standby the purpose that ``--as`` names."""
     if args.purpose == "standby":
         print(f'{{"standby": "{entry.node}"}}' if args.json else f"{entry.node} is on standby")
@@ -65,7 +67,8 @@ def assign_rows(cluster: RemoteCluster, entry: NodeEntry, args: argparse.Namespa
     replication = before.promised + 1 if is_more else None
     if refusal := cluster.plan("expand", entry.node, replication=replication).refusal:
         raise SpecError(f"{entry.node} remains on standby: {refusal}")
-    await_move(cluster.expand(entry.node, replication=replication), args)
+    with following_replication(cluster, file):
+        await_move(cluster.expand(entry.node, replication=replication), args)
 
 
 def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> float:

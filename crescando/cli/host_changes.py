@@ -1,7 +1,8 @@
 """The commands of ``crescando hosts``.
 
 Each takes the nodes from the roster, and writes the operator's cluster file last, so that it can be repeated
-after a failure. None of them changes a file on another machine.
+after a failure. They copy no file to another machine, but `remove` and `replace` have the running nodes
+extend their deny-lists.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import argparse
 import datetime
 import json
 import sys
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -23,12 +25,26 @@ from crescando.cluster.remote import RemoteCluster
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, parse_cluster_file, read_cluster_file
 from crescando.nodes.credentials import client_credentials
-from crescando.nodes.discovery import NodeReply, Survey, survey
+from crescando.nodes.discovery import NodeReply, Survey, describe_all, survey
 from crescando.nodes.launch.additions import listing, next_number, rewrite
-from crescando.nodes.launch.host_folders import HOSTS_ROOT, founding_source, nodes_of, revoke, write_folder
+from crescando.nodes.launch.host_folders import (
+    HOSTS_ROOT,
+    copy_lists,
+    folder_of,
+    founding_source,
+    nodes_of,
+    write_folder,
+)
 from crescando.nodes.launch.host_names import check_reachable, checked_host
+from crescando.nodes.launch.revocation import ISSUED_FILE, announce, revoke
+from crescando.nodes.launch.rolling import POLL_S, host_dependence
+from crescando.nodes.monitor.health import fetch_health
 from crescando.nodes.monitor.readiness import ROUTERS_MIN
+from crescando.transport.credentials import DENIED_FILE
 from crescando.types import FULL_RING
+
+LEAVE_S = 10.0
+"""How long removed nodes get to learn of their removal, before they are cut off."""
 
 
 def _init(args: argparse.Namespace) -> None:
@@ -79,7 +95,7 @@ def _add(args: argparse.Namespace) -> None:
         if entry.role == "storage" and args.purpose is not None:
             with connected(file, Path()) as store:
                 await_member(store.cluster, entry, args.timeout)
-                assign_rows(store.cluster, entry, args)
+                assign_rows(store.cluster, file, entry, args)
 
 
 def _replace(args: argparse.Namespace) -> None:
@@ -92,7 +108,18 @@ def _replace(args: argparse.Namespace) -> None:
         )
     entries = [replace(entry, host=new) if entry in moving else entry for entry in found.file.entries]
     check_reachable([entry.host for entry in entries])
+    checked_days(args.days)
+    _authority(file)
+    # Revocation cuts the host off, so it could no longer hand its rows over.
+    health = fetch_health(found.file, client_credentials(file.certificates, ADMIN))
+    if dependence := host_dependence(moving, health):
+        raise SpecError(
+            f"{old} is running, and without it {dependence}; stop it first, or exchange it with "
+            "'crescando hosts add' and 'crescando hosts remove'"
+        )
+    serials = revoke(file.certificates, old)
     _write(file, entries, [new], args)
+    _announce(found.file, old, serials)
     records = [found.roster.get(entry.node) for entry in moving] if found.roster else []
     is_return = any(host == new for record in records if record for host, _ in record.former)
     command = "crescando up --replace" if is_return else "crescando up"
@@ -118,10 +145,46 @@ def _remove(args: argparse.Namespace) -> None:
             elif entry.role == "router":
                 _promote_standby(store.cluster, entry.node, successors)
             store.cluster.remove_node(entry.node)
+    serials = revoke(file.certificates, host)
     rewrite(file, listing(file, staying))
+    _await_exit(found.file, leaving)
+    _announce(found.file, host, serials)
     nodes = [entry.node for entry in leaving]
     print(
         json.dumps({"host": host, "removed": nodes}) if args.json else f"removed {host}: {', '.join(nodes)}"
+    )
+
+
+def _await_exit(file: ClusterFile, leaving: Sequence[NodeEntry]) -> None:
+    credentials, end_s = client_credentials(file.certificates, ADMIN), time.monotonic() + LEAVE_S
+    while time.monotonic() < end_s:
+        results = describe_all(file, credentials, [entry.node for entry in leaving])
+        if not any(isinstance(each, NodeReply) for each in results.values()):
+            return
+        time.sleep(POLL_S)
+
+
+def _announce(file: ClusterFile, host: str, serials: tuple[str, ...]) -> None:
+    """Have the nodes of the other hosts deny a host's certificates, and report those that do not."""
+    if not serials:
+        _note(f"warning: the keys of {host} stay valid, since {_unknown_keys(file, host)}")
+        return
+    denied, leaving = file.certificates / DENIED_FILE, _nodes_on(file, host)
+    others = [entry for entry in file.entries if entry not in leaving]
+    for folder in {folder_of(entry.host) / "certs" for entry in others}:
+        if folder.is_dir():  # Copying it again must not undo the revocation.
+            copy_lists(file.certificates, folder)
+    faults = announce(file, client_credentials(file.certificates, ADMIN), [x.node for x in others], serials)
+    for other, fault in {x.host: faults[x.node] for x in others if x.node in faults}.items():
+        _note(f"warning: {other} accepts the keys of {host} ({fault}) until you copy {denied} into its certs")
+    if not faults:
+        _note(f"revoked the keys of {host}; for clients to refuse them too, put {denied} next to their files")
+
+
+def _unknown_keys(file: ClusterFile, host: str) -> str:
+    return (
+        f"{file.certificates / ISSUED_FILE} lists no certificate of {host}; add their serial numbers to "
+        f"{file.certificates / DENIED_FILE} on every host"
     )
 
 
@@ -155,9 +218,10 @@ def _renew(args: argparse.Namespace) -> None:
     checked_days(args.days)
     file, found = _survey(args.file, needs_roster=False)
     check_reachable(found.file.hosts)
-    if args.revoke:
-        revoke(_authority(file), [checked_host(host) for host in args.revoke])
-        _note(f"revoked the certificates that {', '.join(args.revoke)} had so far")
+    for host in map(checked_host, args.revoke):
+        if not revoke(_authority(file).folder, host):
+            raise SpecError(f"{_unknown_keys(file, host)}, or check the name")
+        _note(f"revoked the certificates that {host} had so far")
     _write(file, found.file.entries, found.file.hosts, args)
     _note("copy the certs folder of each to its host; running nodes reload it")
     _note("if you have changed a setting, copy the whole folders and restart the hosts")

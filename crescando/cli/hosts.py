@@ -43,11 +43,16 @@ def register(commands: Any) -> None:
         help="wait until the host has joined, and give it this purpose (default: it joins as a standby)",
     )
 
-    replace = actions.add_parser("replace", help="write the folder of a host that takes over another's nodes")
-    replace.add_argument("old", help="the host that is lost, or will be stopped")
+    replace = actions.add_parser(
+        "replace",
+        help="write the folder of a host that takes over another's nodes, and revoke the other's keys",
+    )
+    replace.add_argument("old", help="the host that is lost or stopped")
     replace.add_argument("new", help="its successor")
 
-    remove = actions.add_parser("remove", help="move a host's rows away, and remove its nodes for good")
+    remove = actions.add_parser(
+        "remove", help="move a host's rows away, remove its nodes and revoke its keys"
+    )
     remove.add_argument("host", help="a running or lost host")
 
     renew = actions.add_parser("renew", help="write the folders of all hosts again, with new certificates")

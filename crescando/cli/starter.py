@@ -18,7 +18,7 @@ STARTER = """\
 name = "crescando"      # must match the certificates
 replication = 3         # replicas of each row
 certificates = "certs"  # created by: crescando certs init
-data_dir = "data"       # log and checkpoints; without it, rows are in memory only
+data_dir = "data"       # log and checkpoints; ":memory:" keeps no rows on disk
 
 [routers]
 count = 3

@@ -22,7 +22,7 @@ from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.store import Founding, StoreConfig
 from crescando.runtime.loop import LoopThread
-from crescando.spec import COMPONENTS, ClusterSpec
+from crescando.spec import COMPONENTS, ClusterSpec, default_min_replicas
 from crescando.transport.base import Codec, NetworkTransport, Transport
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
@@ -93,7 +93,7 @@ class Components:
             spec.replication,
             spec.labels,
             self.placement,
-            spec.min_replicas,
+            spec.min_replicas or default_min_replicas(spec.replication),
             hosts or {},
         )
 

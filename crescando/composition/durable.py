@@ -26,7 +26,7 @@ from crescando.registry import Plugin, select
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.placement import rule_of
 from crescando.routing.store import StoreConfig
-from crescando.spec import ClusterSpec
+from crescando.spec import ClusterSpec, default_min_replicas
 from crescando.types import ProcessId, instance_of
 
 _log = get_logger(__name__)
@@ -50,9 +50,11 @@ def resume_assembly(
     initial: StoreConfig
     if state.replication:
         present = tuple(ProcessId("storage", node, 1) for node in nodes)
-        initial = restart_config(
-            components.founding(spec, present, names.supers, hosts), state, spec.storages
-        )
+        founding = components.founding(spec, present, names.supers, hosts)
+        if spec.min_replicas is None:
+            replicas = replication_after(state, spec.replication)
+            founding = replace(founding, min_replicas=default_min_replicas(replicas))
+        initial = restart_config(founding, state, spec.storages)
         names = replace(names, storages=initial.ring.processes)
     else:  # The store is new, or a routing plug-in places its tables.
         feasible = replace(spec, replication=min(spec.replication, len(names.storages)))

@@ -6,8 +6,8 @@ rejected with the closest valid name, so a misspelled setting is never silently 
 
 from __future__ import annotations
 
-import codecs
 import math
+import os
 import re
 import socket
 import tomllib
@@ -18,7 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from crescando.common.arguments import former_arguments
+from crescando.common.paths import local_path
 from crescando.composition.assembly import InitialProcesses
+from crescando.durability.roster_file import ROSTER
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
 from crescando.routing.roster import Roster, location_of, name_order
@@ -31,6 +33,10 @@ from crescando.types import ProcessId
 HOST = "127.0.0.1"
 PORTS = {"routers": 7401, "storages": 7421, "supers": 7461}
 """Default port of the first node of each role; the others count up from it."""
+
+DATA_DIR = "data"
+IN_MEMORY = ":memory:"
+"""The value of ``cluster.data_dir`` for a cluster that keeps no rows on disk."""
 
 EVERY_INTERFACE = "*"
 """The value of ``cluster.listen`` that binds all IPv4 and IPv6 addresses."""
@@ -147,7 +153,10 @@ class ClusterFile:
     meter : bool
         Whether nodes measure CPU time per layer, at an overhead of one to two percent.
     data_dir : Path or None
-        Each storage node keeps its log and checkpoints in a subdirectory with its name.
+        Each storage node keeps its log and checkpoints in a subdirectory with its name. None stands for
+        ``":memory:"``.
+    has_data_dir : bool
+        Whether it sets ``cluster.data_dir``. Otherwise its nodes stay in memory if the running cluster is.
     network : SocketLimits
         Transport limits of each node.
     without : tuple of str
@@ -180,6 +189,7 @@ class ClusterFile:
     unused: tuple[str, ...] = ()
     has_scan_threads: bool = False
     accepts_loss: bool = False
+    has_data_dir: bool = True
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -194,6 +204,23 @@ class ClusterFile:
     def is_local(self, entry: NodeEntry) -> bool:
         """Return whether a node belongs to this host."""
         return entry.host == self.host if self.host else entry.bind_error(port=0) is None
+
+    def may_be_in_memory(self, node: str) -> bool:
+        """Return whether a local node is in memory, or only the running cluster can tell."""
+        if self.data_dir is None:
+            return True
+        return not self.has_data_dir and not os.path.exists(self.data_dir / node / ROSTER)
+
+    def durability_conflict(self, roster: Roster) -> str:
+        """Return why a node with this file cannot join a running cluster, or an empty string."""
+        if roster.settings.is_durable == (self.data_dir is not None):
+            return ""
+        if roster.settings.is_durable:
+            return f"the running cluster is durable, but {self.path} is in memory; correct cluster.data_dir"
+        return (
+            f"the running cluster is in memory, but {self.path} has a data directory; set cluster.data_dir "
+            f'to "{IN_MEMORY}", or move the rows to a new cluster with backup and restore'
+        )
 
     @property
     def remaining(self) -> tuple[NodeEntry, ...]:
@@ -210,7 +237,7 @@ class ClusterFile:
         """
         without = tuple(sorted({*self.without, *(self.entry(node).node for node in nodes)}))
         if without and self.data_dir is None:
-            raise SpecError("only a cluster with cluster.data_dir can start without some of its nodes")
+            raise SpecError("only a cluster with a data directory can start without some of its nodes")
         file = replace(self, without=without)
         for kind, role in _ROLES.items():
             if all(entry.role != role for entry in file.remaining):
@@ -224,7 +251,7 @@ class ClusterFile:
         """Like `leaving_out`, for the command line, which may name nodes that the file lacks."""
         if accepts_loss and self.data_dir is None:
             raise SpecError(
-                "--accept-loss needs cluster.data_dir; use: crescando recover --from-storages --force"
+                "--accept-loss needs a data directory; use: crescando recover --from-storages --force"
             )
         names = [x if role_of(x) else self.entry(x).node for x in nodes]
         listed = {entry.node for entry in self.entries}
@@ -232,14 +259,22 @@ class ClusterFile:
         return replace(file, given_up=tuple(sorted({*self.given_up, *names})), accepts_loss=accepts_loss)
 
     def updated(self, roster: Roster | None) -> ClusterFile:
-        """Return this file with the nodes and addresses of a roster, and without the removed nodes."""
+        """Return this file with the nodes and addresses of a roster, and without the removed nodes.
+
+        A file that does not set ``data_dir`` also follows a cluster that is in memory.
+        """
+        is_in_memory = roster is not None and not roster.settings.is_durable and not self.has_data_dir
         entries = {entry.node: entry for entry in self.entries}
         for each in () if roster is None else roster.nodes:
             host, port = each.address
             entry = entries.pop(each.node, NodeEntry(each.role, each.node, host, port, is_founding=False))
             if each.standing != "removed":
                 entries[each.node] = replace(entry, host=host, port=port)
-        return replace(self, entries=tuple(entries[node] for node in sorted(entries, key=name_order)))
+        return replace(
+            self,
+            entries=tuple(entries[node] for node in sorted(entries, key=name_order)),
+            data_dir=None if is_in_memory else self.data_dir,
+        )
 
     def entry(self, node: str) -> NodeEntry:
         """Return the entry of the named node.
@@ -289,10 +324,7 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
 def read_source(path: Path) -> str:
     """Return the decoded content of a cluster file, or raise `SpecError`."""
     try:
-        content = path.read_bytes()
-        # Windows editors write a byte order mark, and PowerShell redirects to UTF-16.
-        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return content.decode("utf-16" if is_utf16 else "utf-8-sig")
+        return path.read_bytes().decode("utf-8-sig")
     except OSError as error:
         raise SpecError(f"{path} cannot be read: {error.strerror}; specify another file with -f") from error
     except UnicodeDecodeError as error:
@@ -342,8 +374,13 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         raise SpecError(
             f"cluster.name must consist of letters, digits, dots, hyphens and underscores, not {name!r}"
         )
-    if not cluster.get("data_dir") and ("data_dir" in cluster or tables.get("durability")):
-        raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
+    data_dir = cluster.get("data_dir", DATA_DIR)
+    if not data_dir:
+        raise SpecError(f'cluster.data_dir must name a directory, such as "{DATA_DIR}", or be "{IN_MEMORY}"')
+    if data_dir == IN_MEMORY and tables.get("durability"):
+        raise SpecError(
+            f'[durability] requires a directory, but cluster.data_dir is "{IN_MEMORY}"; remove one'
+        )
     without, unused = _node_names(cluster, "without"), _node_names(cluster, "unused")
     entries = _entries(groups, spec, tables.get("addresses", {}), unused)
     _checked("labels", spec.labels, {entry.node: dict for entry in entries if entry.role == "storage"})
@@ -356,11 +393,12 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         spec=spec,
         has_scan_threads="scan_threads" in groups["storages"],
         entries=_with_monitoring(entries, tables.get("monitoring", {})),
-        certificates=Path(cluster.get("certificates", "certs")),
+        certificates=local_path(cluster.get("certificates", "certs"), "cluster.certificates"),
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),
         meter=cluster.get("meter", False),
-        data_dir=Path(cluster["data_dir"]) if "data_dir" in cluster else None,
+        data_dir=None if data_dir == IN_MEMORY else local_path(data_dir, "cluster.data_dir"),
+        has_data_dir="data_dir" in cluster,
         network=_network(tables.get("network", {})),
         host=host,
         unused=unused,
@@ -405,7 +443,7 @@ def _spec(
                 storages=groups["storages"].get("count", 4),
                 supers=groups["supers"].get("count", 3),
                 replication=cluster.get("replication", 3),
-                min_replicas=cluster.get("min_replicas", 1),
+                min_replicas=cluster.get("min_replicas"),
                 labels=tables.get("labels", {}),
                 scan_threads=groups["storages"].get("scan_threads", 1),
                 reuse=groups["storages"].get("reuse", True),

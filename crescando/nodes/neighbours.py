@@ -18,10 +18,14 @@ from crescando.nodes.discovery import NodeClient
 from crescando.process import LEFT
 from crescando.protocol.discovery import Layout, RosterReply, ShareRoster, node_of
 from crescando.routing.roster import Address, NodeRecord, Roster
+from crescando.transport.credentials import serial_denial
 from crescando.types import ProcessId
 
 EXCHANGE_S = 2.0
 """The interval between two exchanges while the roster does not change."""
+
+REVOKED_S = 30.0
+"""How long a running node is denied before it stops, since a new certificate may be on its way."""
 
 REPLY_S = 0.5
 """How long an exchange waits for a node. The request still arrives if it takes longer."""
@@ -34,6 +38,8 @@ class Neighbours:
     ----------
     roster : Roster or None
         The latest known roster of the start in which this node takes part.
+    serial : callable
+        Returns the serial number of this node's certificate.
     """
 
     def __init__(
@@ -43,6 +49,7 @@ class Neighbours:
         self.stored, self.log_ends = stored, log_ends
         self._saving = asyncio.Lock()
         self.on_move: Callable[[ProcessId], None] = lambda _: None
+        self.serial: Callable[[], str] = lambda: ""
         self._own, self._stop = own, stop
         self._candidates: defaultdict[str, deque[Address]] = defaultdict(deque)
         self._has_changed = asyncio.Event()
@@ -128,8 +135,18 @@ class Neighbours:
             async with self._saving:
                 await asyncio.to_thread(self.log_ends.save)
 
+    def revocation(self, rpc: NodeClient) -> str:
+        """Return which node has last refused this one for its certificate, or an empty string."""
+        denial = serial_denial(self.serial())
+        for node in self.names if self.roster is None else [each.node for each in self.roster.nodes]:
+            if denial in rpc.failure_of(node_of(node)):
+                return f"{node} has the certificate of {self._own.node} on its deny-list"
+        return ""
+
     async def keep_exchanging(self, rpc: NodeClient) -> None:
         """Run until cancelled."""
+        clock = asyncio.get_running_loop().time
+        accepted_s = clock()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(EXCHANGE_S):
@@ -138,3 +155,11 @@ class Neighbours:
             if self.roster is not None:
                 partners = [each for each in self.roster.nodes if "router" in (each.role, self._own.role)]
                 await self.exchange(rpc, partners)
+            # No roster reaches a revoked node. One that has rows only in memory may hold a last replica.
+            may_stop = self.roster is not None and (
+                self.roster.settings.is_durable or self._own.role != "storage"
+            )
+            if not may_stop or not (revocation := self.revocation(rpc)):
+                accepted_s = clock()
+            elif clock() > accepted_s + REVOKED_S:
+                self._stop(revocation)

@@ -23,6 +23,7 @@ from crescando.protocol.discovery import (
     ChangeRouters,
     Recover,
     RemoveNode,
+    Revoke,
 )
 from crescando.protocol.messages import (
     Retire,
@@ -73,7 +74,7 @@ from crescando.routing.ecast.messages import (
 from crescando.routing.headroom import ReportHeadroom
 from crescando.types import ProcessId
 
-ADMIN_REQUESTS = (ChangeRouters, Recover, RemoveNode, Retire)
+ADMIN_REQUESTS = (ChangeRouters, Recover, RemoveNode, Retire, Revoke)
 """Out-of-band requests that need the administrator's right."""
 
 UNPRIVILEGED = (

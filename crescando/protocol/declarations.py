@@ -23,6 +23,7 @@ from crescando.protocol.discovery import (
     Recover,
     Recovering,
     RemoveNode,
+    Revoke,
     RosterReply,
     RoutersChanged,
     ShareRoster,
@@ -148,7 +149,7 @@ COMMON = (
     # Discovery and recovery.
     Declaration(Describe, [(CLIENT, NODE), (NODE, NODE)]),
     Declaration(NodeStatus, [(NODE, CLIENT), (NODE, NODE)]),
-    *_each([(CLIENT, NODE)], ChangeRouters, Recover, RemoveNode),
+    *_each([(CLIENT, NODE)], ChangeRouters, Recover, RemoveNode, Revoke),
     *_each([(NODE, CLIENT)], Recovering, RoutersChanged),
     *_each([(NODE, NODE)], StartupRequest, FileContent, ReadFile, Startup, ShareRoster, Enrol),
     Declaration(RosterReply, [(NODE, CLIENT), (NODE, NODE)]),

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum, StrEnum
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -231,6 +231,13 @@ class RemoveNode(msgspec.Struct, frozen=True, array_like=True, tag="remove-node"
     denial: str = ""
 
 
+class Revoke(msgspec.Struct, frozen=True, array_like=True, tag="revoke"):
+    """An administrator's request to a node to add the serial numbers of certificates to its deny-list."""
+
+    serials: tuple[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]+\Z")], ...]
+    denial: str = ""
+
+
 class RosterReply(msgspec.Struct, frozen=True, array_like=True, tag="roster"):
     """A running node's roster, and why it has not proposed a requested change."""
 
@@ -362,7 +369,7 @@ class Recovering(msgspec.Struct, frozen=True, array_like=True, tag="recovering")
     fault: str = ""
 
 
-NodeRequest = ShareRoster | Enrol | RemoveNode | StartupRequest | ReadFile
+NodeRequest = ShareRoster | Enrol | RemoveNode | Revoke | StartupRequest | ReadFile
 DiscoveryRequest = Describe | ChangeRouters | NodeRequest | Recover
 DiscoveryReply = NodeStatus | RoutersChanged | RosterReply | Startup | FileContent | Recovering
 
@@ -465,7 +472,7 @@ class DiscoveryServer(DiscoveryClient):
                 self._out.send.append((peer, Recovering(message.attempt, message.step, fault=fault)))
             case Recover() if self.on_recover is not None:
                 self._out.send.append((peer, self.on_recover(message)))
-            case RemoveNode() if message.denial:
+            case RemoveNode() | Revoke() if message.denial:
                 self._out.send.append((peer, RosterReply(None, message.denial)))
             case _ if isinstance(message, NodeRequest):
                 reply = self.on_request(peer, message) if self.on_request else FileContent(is_refused=True)

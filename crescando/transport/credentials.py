@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import ssl
 import stat
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -121,11 +122,28 @@ class FileCredentials(Credentials):
     def denial_of(self, certificate: Certificate) -> str:
         """Return the reason a verified certificate is denied, or an empty string if it is allowed."""
         if certificate.serial.lstrip("0") in self._denied:
-            return f"the certificate {certificate.serial} is on the deny-list"
+            return serial_denial(certificate.serial)
         for identity in certificate.identities:
             if f"{identity.role}/{identity.node}" in self._denied:
                 return f"{identity.role}/{identity.node} is on the deny-list"
         return ""
+
+    def deny(self, serials: Iterable[str]) -> None:
+        """Append serial numbers to the deny-list, for the next `refresh`; raise `CredentialsError` if not."""
+        path, known = self._denied_path or self.path.with_name(DENIED_FILE), self._read_denied()
+        lines = [f"{serial}\n" for serial in serials if serial.lstrip("0") not in known]
+        if not lines:
+            return
+        try:
+            # One append, because the nodes of a host share the file. Its last line may lack the newline.
+            with path.open("a", encoding="utf-8") as file:
+                file.write("".join(["\n", *lines]))
+                file.flush()
+                os.fsync(file.fileno())
+        except OSError as error:
+            raise CredentialsError(
+                str(path), f"the deny-list cannot be written: {_error_text(error)}"
+            ) from error
 
     def refresh(self) -> bool:
         """Reload the files if they changed; return True if new credentials took effect.
@@ -218,7 +236,7 @@ class FileCredentials(Credentials):
         if path is None:
             return frozenset()
         try:
-            lines = path.read_text("utf-8").splitlines()
+            lines = path.read_text("utf-8-sig").splitlines()
         except (OSError, ValueError) as error:
             raise CredentialsError(
                 str(path), f"the deny-list cannot be read: {_error_text(error)}"
@@ -229,6 +247,11 @@ class FileCredentials(Credentials):
             for entry in entries
             if entry
         )
+
+
+def serial_denial(serial: str) -> str:
+    """Return the reason with which a peer refuses a certificate on its deny-list."""
+    return f"the certificate {serial} is on the deny-list"
 
 
 def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:

@@ -353,6 +353,7 @@ misnamed = pid
 """
 CLUSTER = """
 cluster.replication = 1
+cluster.data_dir = ":memory:"
 routers.count = 1
 storages.count = 2
 supers.count = 1

@@ -144,7 +144,7 @@ def test_detached_nodes_import_nothing_from_the_working_directory(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ("without = ['s2']", "only a cluster with cluster.data_dir"),
+        ("data_dir = ':memory:'\nwithout = ['s2']", "only a cluster with a data directory"),
         ("data_dir = 'd'\nwithout = ['s9']", "has no process 's9'"),
         ("data_dir = 'd'\nwithout = 's2'", "must be an array"),
         ("data_dir = 'd'\nwithout = [2]", "array of node names"),

@@ -136,12 +136,12 @@ class Site:
     """A cluster with ``data_dir`` under ``crescando up``."""
 
     def __init__(self, folder, replication=2, **counts):
-        path = write_cluster(folder, more="[supervision]\nsuspicion_s = 20.0\n", **counts).path
+        path = write_cluster(
+            folder, data_dir="data", more="[supervision]\nsuspicion_s = 20.0\n", **counts
+        ).path
         lines = [x for x in path.read_text().splitlines() if not x.startswith("replication")]
         lines += ["[durability]", "checkpoint_s = 0.05"]
-        path.write_text(
-            "\n".join([lines[0], "data_dir = 'data'", f"replication = {replication}", *lines[1:]])
-        )
+        path.write_text("\n".join([lines[0], f"replication = {replication}", *lines[1:]]))
         self.folder, self.file = folder, read_cluster_file(path)
 
     @property

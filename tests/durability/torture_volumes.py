@@ -31,9 +31,11 @@ class Hosts:
 
     def __init__(self, folder, storages, replication, routers=1, supers=1):
         more = "[supervision]\nsuspicion_s = 30.0\n"
-        path = write_cluster(folder, routers=routers, storages=storages, supers=supers, more=more).path
+        path = write_cluster(
+            folder, routers=routers, storages=storages, supers=supers, data_dir="data", more=more
+        ).path
         lines = [x for x in path.read_text().splitlines() if not x.startswith("replication")]
-        lines[1:1] = ["data_dir = 'data'", f"replication = {replication}"]
+        lines[1:1] = [f"replication = {replication}"]
         path.write_text("\n".join(lines))
         self.folder, self.data, self.file = folder, folder / "data", read_cluster_file(path)
         self.running, self.acknowledged = {}, set()

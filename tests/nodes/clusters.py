@@ -41,6 +41,7 @@ def write_cluster(
     standby: int = 0,
     standby_routers: int = 0,
     action: str = "wait",
+    data_dir: Path | str = ":memory:",
     more: str = "",
 ) -> ClusterFile:
     """Write a cluster file with free ports, and `more` tables, and make its authority."""
@@ -50,7 +51,7 @@ def write_cluster(
     path = folder / "cluster.toml"
     path.write_text(
         f"[cluster]\nname = 'test'\nreplication = {min(3, storages)}\ncertificates = '{folder / 'certs'}'\n"
-        f"[routers]\ncount = {routers}\nstandby = {standby_routers}\n"
+        f"data_dir = '{data_dir}'\n[routers]\ncount = {routers}\nstandby = {standby_routers}\n"
         f"[storages]\ncount = {storages}\nstandby = {standby}\n"
         f"[supers]\ncount = {supers}\n[healing]\naction = '{action}'\n{more}[addresses]\n"
         + "".join(f"{node} = '127.0.0.1:{port}'\n" for node, port in zip(nodes, ports, strict=True))

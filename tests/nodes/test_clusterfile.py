@@ -49,7 +49,7 @@ def test_an_empty_file_is_a_whole_cluster(tmp_path: Path) -> None:
 def test_the_example_says_what_is_the_default_anyway(tmp_path: Path) -> None:
     example = read_cluster_file(Path(__file__).parents[2] / "docs" / "examples" / "cluster.toml")
 
-    assert replace(example, path=Path()) == replace(read(tmp_path, ""), path=Path())
+    assert replace(example, path=Path(), has_data_dir=False) == replace(read(tmp_path, ""), path=Path())
 
 
 def test_every_part_can_be_set(tmp_path: Path) -> None:
@@ -135,6 +135,10 @@ def test_every_part_can_be_set(tmp_path: Path) -> None:
         ("[storages]\ncount = 1_000_000_000", "storages.count must be at most 10,000"),
         ("[routers]\nstandby = 1_000_000_000", "routers.standby must be at most 10,000"),
         ("[supervision]\nsuspicion_s = inf", "supervision.suspicion_s must be a finite number"),
+        ("[cluster]\ndata_dir = 's3://bucket/rows'", "cluster.data_dir is a URL"),
+        ("[cluster]\ncertificates = 'https://vault/certs'", "cluster.certificates is a URL"),
+        ("[cluster]\ndata_dir = ''", "cluster.data_dir must name a directory"),
+        ("[cluster]\ndata_dir = ':memory:'\n[durability]\nsync = 'os'", "requires a directory"),
         ("[cluster]\nrestart = 1", "cluster.restart must be true or false"),
         ("[cluster]\nname = 'a/b'", "cluster.name must consist of letters"),
         ("[cluster]\nreplication = 5", "replication 5 needs as many storage processes"),
@@ -194,7 +198,26 @@ def test_addresses_may_be_of_the_sixth_version() -> None:
     assert parse_address("host.example:1") == ("host.example", 1)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_file_may_start_with_a_byte_order_mark(tmp_path, encoding):
-    (tmp_path / "cluster.toml").write_text('[cluster]\r\nname = "saved"\r\n', encoding=encoding)
+def test_file_may_start_with_a_byte_order_mark(tmp_path):
+    (tmp_path / "cluster.toml").write_text('[cluster]\r\nname = "saved"\r\n', encoding="utf-8-sig")
     assert read_cluster_file(tmp_path / "cluster.toml").name == "saved"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-32", "cp1252"])
+def test_other_encodings_are_refused(tmp_path, encoding):
+    (tmp_path / "cluster.toml").write_text('[cluster]\ndata_dir = "données"\n', encoding=encoding)
+    with pytest.raises(SpecError, match="save it as UTF-8"):
+        read_cluster_file(tmp_path / "cluster.toml")
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("", Path("data")),
+        ("cluster.data_dir = 'rows'", Path("rows")),
+        ("cluster.data_dir = ':memory:'", None),
+    ],
+)
+def test_cluster_has_a_data_directory_unless_its_file_says_otherwise(tmp_path, source, expected):
+    (tmp_path / "cluster.toml").write_text(source)
+    assert read_cluster_file(tmp_path / "cluster.toml").data_dir == expected

@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.slow, full_only]
 
 CLUSTER = """
 cluster.replication = 2
+cluster.data_dir = ":memory:"
 routers.count = 1
 storages.count = 3
 storages.standby = 1

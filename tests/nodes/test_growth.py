@@ -32,7 +32,7 @@ def folder(tmp_path, monkeypatch):
     Authority.create(tmp_path / "certs", cluster="crescando")
 
 
-def write_file(settings=""):
+def write_file(settings="data_dir = ':memory:'"):
     lines = [
         f"# One node of each role.\n[cluster]\nreplication = 1\n{settings}",
         "[routers]\ncount = 1\n[storages]\ncount = 1  # To begin with.\n[supers]\ncount = 1",

@@ -22,6 +22,7 @@ from crescando.nodes.launch.additions import add_storage
 from crescando.nodes.launch.host_folders import write_folder
 from crescando.nodes.launch.launcher import Launcher
 from crescando.nodes.launch.rolling import RollingRestart
+from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.nodes.recovery.genesis import founding_genesis
 from crescando.protocol.discovery import NodeStatus, ProcessState, Vitals
@@ -152,6 +153,18 @@ def test_revocation_covers_superseded_certificates_but_not_their_successors(rost
         assert main(["hosts", "renew", *options]) == 0
         issued.append(credentials(3).certificate)
     assert [bool(credentials(1).denial_of(each)) for each in issued] == [True, True, False]
+
+
+def test_node_that_has_missed_a_revocation_is_reported():
+    def warnings(*lists):
+        replies = {
+            f"s{i}": NodeStatus("", 1, 0, (), (), b"", (), vitals=Vitals(denied=frozenset(denied)))
+            for i, denied in enumerate(lists, start=1)
+        }
+        return [(each.kind, each.message.split()[0]) for each in Causes({}, replies, None).warnings()]
+
+    assert warnings({"ab"}, {"ab"}) == []
+    assert warnings({"ab"}, set()) == [("revocation_incomplete", "s2")]
 
 
 def test_old_copy_of_the_directory_is_reported(roster, monkeypatch, capsys):
@@ -298,6 +311,44 @@ def test_rows_and_votes_move_to_an_added_host(boot, capsys):
     assert main(["hosts", "remove", A]) == 0
     assert first.wait(PATIENCE_S) == 5
     assert list(addresses()) == ["r2", "s2", "u2"]
+    assert sql("SELECT * FROM t") == [(7,)]
+    assert refusals(f"hosts/{A}/certs/storage-s1.pem") == {"r2", "s2", "u2"}
+
+
+def refusals(key):
+    """Return the nodes of the operator's file that refuse a key for its serial number."""
+    file, credentials = read_cluster_file("cluster.toml"), FileCredentials(key)
+    results = discovery.describe_all(file, credentials, [entry.node for entry in file.entries])
+    denial = f"{credentials.certificate.serial} is on the deny-list"
+    return {node for node, each in results.items() if isinstance(each, str) and denial in each}
+
+
+@pytest.mark.slow
+def test_replaced_host_is_refused_and_its_successor_of_the_same_name_joins(boot, capsys):
+    init(A, B, C)
+    # As on other machines, the hosts do not see what the command writes into ./hosts.
+    shutil.copytree("hosts", "machines")
+    _, second, third = (boot(f"../machines/{host}") for host in (A, B, C))
+    await_health()
+    sql(*FILL)
+    key, others = f"machines/{C}/certs/storage-s3.pem", {"r1", "s1", "u1", "r2", "s2", "u2"}
+    assert not refusals(key)
+    third.terminate()
+    third.wait(PATIENCE_S)
+
+    assert main(["hosts", "replace", B, D]) == 2
+    assert f"{B} is running, and without it" in capsys.readouterr().err
+    assert main(["hosts", "replace", C, C]) == 0
+    assert refusals(key) == others
+    assert boot(f"../machines/{C}").wait(PATIENCE_S) == 5
+
+    boot(C)
+    await_health()
+    second.terminate()
+    second.wait(PATIENCE_S)
+    boot(f"../machines/{B}")
+    await_health()
+    assert refusals(key) == {*others, "r3", "s3", "u3"}
     assert sql("SELECT * FROM t") == [(7,)]
 
 

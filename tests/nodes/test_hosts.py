@@ -95,7 +95,7 @@ def write_file(folder: Path, network: list[Host], listen: str) -> ClusterFile:
     path = folder / "cluster.toml"
     path.write_text(
         f"[cluster]\nname = 'hosts'\nreplication = 3\ncertificates = '{folder / 'certs'}'\n"
-        f"listen = '{listen}'\n"
+        f"listen = '{listen}'\ndata_dir = ':memory:'\n"
         "[routers]\ncount = 3\n[storages]\ncount = 3\n[supers]\ncount = 3\n[addresses]\n"
         + "".join(
             f"{letter}{i} = '{host.address}:{port}'\n"

@@ -29,7 +29,7 @@ def folder(tmp_path, monkeypatch):
 
 
 @contextmanager
-def cluster(routers, storages, settings=""):
+def cluster(routers, storages, settings="data_dir = ':memory:'"):
     """Yield the file of a running cluster, and a list that receives its log lines after `down`."""
     nodes = [*(f"r{i + 1}" for i in range(routers)), *(f"s{i + 1}" for i in range(storages)), "u1"]
     ports = iter(free_ports(2 * len(nodes)))
@@ -56,7 +56,7 @@ def cluster(routers, storages, settings=""):
         logged += [line for log in logs for line in log]
 
 
-@pytest.mark.parametrize("settings", ["", "data_dir = 'data'"], ids=["diskless", "durable"])
+@pytest.mark.parametrize("settings", ["data_dir = ':memory:'", ""], ids=["diskless", "durable"])
 @full_only
 def test_a_healthy_cluster_logs_nothing_from_up_to_down(settings):
     with cluster(3, 2, settings) as (file, logged):
@@ -86,7 +86,7 @@ def test_a_removed_node_leaves_the_cluster_healthy_and_real_trouble_is_reported(
     def hints():
         return {problem["kind"]: problem["hint"] for problem in status()["problems"]}
 
-    with cluster(1, 3, "restart = false") as (file, logged):
+    with cluster(1, 3, "restart = false\ndata_dir = ':memory:'") as (file, logged):
         with connected(file, Path()) as store:
             table = store.create_table("t", like={"key": [1]}, primary_key="key")
             table.insert([{"key": key} for key in range(2000)]).result(PATIENCE_S)

@@ -31,7 +31,7 @@ ROWS = [(k, f"row {k}") for k in range(2000)]
 
 def diskless(folder, monkeypatch, **counts):
     site = Site(folder, supers=1, **counts)
-    text = site.file.path.read_text().replace("data_dir = 'data'\n", "")
+    text = site.file.path.read_text().replace("data_dir = 'data'", "data_dir = ':memory:'")
     site.file.path.write_text(text.partition("[durability]")[0])
     site.file = read_cluster_file(site.file.path)
     monkeypatch.chdir(folder)

@@ -36,8 +36,11 @@ def directory(tmp_path, monkeypatch):
 
 
 def cluster_file(replication, *, durable=False, routers=1, supers=1, **options):
-    file = write_cluster(Path.cwd(), routers=routers, supers=supers, more=TIMING, **options)
-    settings = f"replication = {replication}" + "\ndata_dir = 'data'" * durable
+    data_dir = "data" if durable else ":memory:"
+    file = write_cluster(
+        Path.cwd(), routers=routers, supers=supers, data_dir=data_dir, more=TIMING, **options
+    )
+    settings = f"replication = {replication}"
     file.path.write_text(file.path.read_text().replace(f"replication = {file.spec.replication}", settings))
     for seat in file.entries:
         certificate_for(file, seat)

@@ -39,7 +39,7 @@ class Folders:
         """Give the nodes of some folders new ports, and write a cluster file into those folders only."""
         self.ports |= zip((each[:2] for each in folders), free_ports(len(folders)), strict=True)
         lines = [f"[cluster]\nreplication = {self.replication}\ncertificates = '../certs'"]
-        lines += ["data_dir = 'data'"] if self.is_durable else []
+        lines += [] if self.is_durable else ["data_dir = ':memory:'"]
         for letter, table in zip("rsu", ("routers", "storages", "supers"), strict=True):
             count, listed = (sum(x[0] == letter for x in each) for each in (self.founders, self.ports))
             lines.append(f"[{table}]\ncount = {count}\nstandby = {listed - count}")

@@ -187,13 +187,12 @@ def test_limits_reach_the_clients_of_a_served_store(tmp_path, monkeypatch):
 
 
 def test_limits_in_a_cluster_file_reach_nodes_and_remote_clients(tmp_path, reads):
-    path = write_cluster(tmp_path, routers=1, storages=2, supers=1).path
+    path = write_cluster(tmp_path, routers=1, storages=2, supers=1, data_dir=tmp_path / "data").path
     source = (
         path.read_text()
         .replace("[healing]\naction = 'wait'\n", "")
         .replace("replication = 2", "replication = 1")
     )
-    source = source.replace("[cluster]\n", f"[cluster]\ndata_dir = '{tmp_path / 'data'}'\n")
     for table, kind in TABLES.items():
         values = dataclasses.asdict(configured(kind))
         source += f"[{table}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items())

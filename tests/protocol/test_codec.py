@@ -187,6 +187,7 @@ MESSAGES: list[Any] = [
     description.ShareRoster(ROSTER),
     description.Enrol(APPLICANT, "start", 2),
     description.RemoveNode("s1", "removed"),
+    description.Revoke(("0a1b",)),
     description.RosterReply(ROSTER, "a fault"),
     description.ReadFile("view", "generation-000003", -1),
     description.FileContent(b"data", ("log-000001",)),

@@ -18,6 +18,7 @@ ADDITIONS = [
     Addition("protocol.NodeStatus.clients", 11, "It is only reported."),
     Addition("protocol.NodeStatus.cluster_level", 11, "An older node runs only at the default level."),
     Addition("protocol.NodeStatus.level", 11, "An older node ignores it, and its default is that node's."),
+    Addition("protocol.Revoke", 11, "An older node drops the connection, and the command reports its host."),
     Addition("protocol.Startup.stored_level", 11, "An older node can only have stored the default level."),
     Addition("protocol.Vitals.differences", 11, "It is only reported."),
     Addition(

@@ -25,7 +25,7 @@ from crescando.composition.components import Components
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.levels import VERSION
-from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.clusterfile import IN_MEMORY, ClusterFile, NodeEntry
 from crescando.nodes.credentials import RENEWAL_HINT, certificate_for, certificate_path, observer_credentials
 from crescando.nodes.launch.host_names import is_loopback, resolves_to_loopback
 from crescando.nodes.launch.launcher import bind_hint
@@ -33,6 +33,8 @@ from crescando.nodes.launch.ring_summary import RingSummary, local_sources, ring
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
+from crescando.routing.rubberband.config import Rubberband
+from crescando.spec import default_min_replicas
 from crescando.transport.causes import REFUSED
 from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.warming import VARIABLE, compiling, is_bundled
@@ -82,6 +84,7 @@ def run_checks(file: ClusterFile, *, client: str) -> tuple[CheckResult, ...]:
     return (
         *_check_host(),
         *_check_topology(current, ring, responding),
+        *_check_safety(file, health),
         *_check_addresses(file, current),
         *_check_certificates(current, {node.entry.node for node in responding}),
         *unqueried,
@@ -258,6 +261,32 @@ def _check_replicas(file: ClusterFile, ring: RingSummary) -> Iterator[CheckResul
             f"UNDER-REPLICATED: the ring has nodes for only {n_holders} of {ring.promised} replicas",
             "start the cluster with its missing nodes, or add one with: crescando add-node --as replica",
         )
+
+
+def _check_safety(file: ClusterFile, health: Health | None) -> Iterator[CheckResult]:
+    """Report a running cluster that protects its rows less than its file suggests."""
+    if health is None or health.roster is None:
+        return
+    if conflict := file.durability_conflict(health.roster):
+        if file.has_data_dir:
+            yield CheckResult("cluster", "fault", conflict)
+        else:
+            yield CheckResult(
+                "cluster",
+                "warning",
+                "the running cluster is in memory, and loses its rows when it stops; it then starts empty, "
+                f"with the data directory {file.data_dir}",
+                f'to keep the rows, use backup and restore; to stay in memory, set data_dir = "{IN_MEMORY}"',
+            )
+    if isinstance(config := health.config, Rubberband):
+        wanted = file.spec.min_replicas or default_min_replicas(config.ring.promised)
+        if config.min_replicas < min(wanted, config.ring.promised):
+            yield CheckResult(
+                "cluster",
+                "warning",
+                f"{config.min_replicas} of {config.ring.promised} replicas may acknowledge a write",
+                f"run: crescando min-replicas {wanted}; to keep it, set cluster.min_replicas = {wanted}",
+            )
 
 
 def _check_certificates(file: ClusterFile, responding: set[str]) -> Iterator[CheckResult]:

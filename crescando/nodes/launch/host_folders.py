@@ -16,18 +16,23 @@ from pathlib import Path
 import tomlkit
 
 from crescando.certificates import Authority, check, write_private
-from crescando.errors import SpecError
-from crescando.nodes.clusterfile import EVERY_INTERFACE, PORTS, ClusterFile, NodeEntry, node_name
+from crescando.nodes.clusterfile import (
+    DATA_DIR,
+    EVERY_INTERFACE,
+    IN_MEMORY,
+    PORTS,
+    ClusterFile,
+    NodeEntry,
+    node_name,
+)
 from crescando.nodes.credentials import certificate_path
 from crescando.nodes.launch.additions import ROLES
 from crescando.nodes.launch.host_names import checked_host, is_loopback, literal_address
+from crescando.nodes.launch.revocation import ISSUED_FILE
 from crescando.protocol.discovery import NODE
 from crescando.transport.credentials import DENIED_FILE, REVOKED_FILE
 
 HOSTS_ROOT = Path("hosts")
-
-ISSUED_FILE = "issued.txt"
-"""In the authority's directory: a serial number and a host on each line."""
 
 UNIT = """\
 # Runs all nodes of this host from its folder, which must be copied to /var/lib/crescando.
@@ -85,13 +90,12 @@ def founding_source(hosts: Sequence[str], *, name: str, replication: int, port: 
     """Return the content of the cluster file of a new cluster."""
     n_voters = max(n for n in (1, 3, 5) if n <= len(hosts))
     entries = [entry for i, host in enumerate(hosts, start=1) for entry in nodes_of(host, i, port)]
-    cluster = {"name": name, "replication": replication}
-    if replication >= 3:
-        cluster["min_replicas"] = 2
-    if is_durable:
-        cluster["data_dir"] = "data"
     tables = {
-        "cluster": cluster,
+        "cluster": {
+            "name": name,
+            "replication": replication,
+            "data_dir": DATA_DIR if is_durable else IN_MEMORY,
+        },
         "routers": {"count": n_voters, "standby": len(hosts) - n_voters},
         "storages": {"count": len(hosts)},
         "supers": {"count": len(hosts)},
@@ -124,9 +128,7 @@ def write_folder(
                     f"{entry.role}/{entry.node}", f"{NODE}/{entry.node}", path=path, lifetime=lifetime
                 )
                 print(check(path).serial, checked_host(host), file=issued)
-    for each in (DENIED_FILE, REVOKED_FILE):
-        if (authority.folder / each).exists():
-            write_private(certificates / each, (authority.folder / each).read_bytes())
+    copy_lists(authority.folder, certificates)
     document = tomlkit.parse(source)
     cluster = document.setdefault("cluster", tomlkit.table())
     cluster.update(host=host, certificates=certificates.name)
@@ -138,19 +140,8 @@ def write_folder(
     return folder
 
 
-def revoke(authority: Authority, hosts: Sequence[str]) -> None:
-    """Add every certificate that some hosts have received to the authority's deny-list."""
-    issued = [line.split() for line in _lines(authority.folder / ISSUED_FILE)]
-    denied = _lines(authority.folder / DENIED_FILE)
-    for host in hosts:
-        if not (serials := [words[0] for words in issued if words[1:] == [host]]):
-            raise SpecError(
-                f"{authority.folder / ISSUED_FILE} lists no certificate of {host}; check the name, or add "
-                f"the serial numbers to {authority.folder / DENIED_FILE}"
-            )
-        denied += (f"{serial}  # {host}" for serial in serials)
-    write_private(authority.folder / DENIED_FILE, "".join(f"{x}\n" for x in dict.fromkeys(denied)).encode())
-
-
-def _lines(path: Path) -> list[str]:
-    return path.read_text("utf-8", errors="replace").splitlines() if path.exists() else []
+def copy_lists(source: Path, target: Path) -> None:
+    """Copy the deny-list and the revocation list from one certificate directory to another."""
+    for each in (DENIED_FILE, REVOKED_FILE):
+        if (source / each).exists():
+            write_private(target / each, (source / each).read_bytes())

@@ -385,7 +385,9 @@ class Launcher:
         notify("STOPPING=1")
         for role in ("storage", "super", "router"):
             children = [child for child in self._children.values() if child.entry.role == role]
-            may_hand_over = role == "storage" and self.file.data_dir is None
+            may_hand_over = role == "storage" and any(
+                self.file.may_be_in_memory(x.entry.node) for x in children
+            )
             self._terminate(children, inf if may_hand_over else DRAIN_S, lambda: self._n_signals > 1)
             # A second signal makes a node stop at once.
             self._terminate(children, STOP_TIMEOUT_S, lambda: False)

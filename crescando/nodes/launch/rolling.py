@@ -101,6 +101,8 @@ class RollingRestart:
         health, reason = wait_for(self.fetch_health, min(SETTLE_S, self.timeout_s))
         if reason:
             raise SpecError(f"refusing to restart: {reason}; retry when 'crescando status --wait' succeeds")
+        if health.roster is not None and (conflict := self.file.durability_conflict(health.roster)):
+            raise SpecError(f"refusing to restart: {conflict}")
         # The leader goes last, so that there is only one election.
         lead = health.lead.node if health.lead else ""
         selected = sorted(entries or _processes(health), key=lambda entry: _ORDER.index(entry.role))
@@ -225,6 +227,21 @@ def _check_host(group: Sequence[NodeEntry], health: Health) -> None:
     else:
         return
     raise SpecError(f"refusing to restart {group[0].host}: {problem}; restart its nodes one at a time")
+
+
+def host_dependence(entries: Sequence[NodeEntry], health: Health) -> str:
+    """Return what the cluster would lose with those of some nodes that are running, or an empty string."""
+    running = _processes(health)
+    stopping = {process for entry, process in running.items() if entry in entries}
+    staying = set(running.values()) - stopping
+    for each in health.config.replica_sets() if health.config else ():
+        if not stopping.isdisjoint(each.owners) and staying.isdisjoint(each.owners):
+            return "some rows have no replica"
+    leader = next((x.described for x in health.nodes if x.host and x.host.process == health.lead), None)
+    routers = set(leader.routers if leader else ())
+    if routers & stopping and 2 * len(routers & staying) <= len(routers):
+        return "the routers lose their majority"
+    return ""
 
 
 def _member_routers(health: Health) -> list[ProcessId]:

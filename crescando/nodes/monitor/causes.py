@@ -53,6 +53,7 @@ class Causes:
         for node, reply in self._replies.items():
             yield from self._of_node(node, reply)
         yield from self._certificates()
+        yield from self._deny_lists()
 
     def _refused_writes(self, config: StoreConfig) -> Iterator[Problem]:
         for process in config.membership.stalled():
@@ -148,8 +149,19 @@ class Causes:
             yield Problem(
                 "certificates_expiring",
                 f"the certificates of {', '.join(expiring)} expire, the first in {when}",
-                "run 'crescando hosts renew' and copy the certs folders to the hosts, or use: "
-                "crescando certs issue",
+                "where the authority's key is, run 'crescando certs rotate', which also tells whether the "
+                "authority is expiring; for host folders, run 'crescando hosts renew' and copy their certs",
+            )
+
+    def _deny_lists(self) -> Iterator[Problem]:
+        """Report the nodes that have missed a revocation."""
+        lists = {node: each.vitals.denied for node, each in self._replies.items()}
+        serials = {entry for denied in lists.values() for entry in denied if "/" not in entry}
+        if lagging := [node for node, denied in lists.items() if not serials <= denied]:
+            yield Problem(
+                "revocation_incomplete",
+                f"{', '.join(map(self._located, lagging))} would accept certificates that other nodes deny",
+                "copy certs/denied.txt from the operator's directory into the certs folders of these hosts",
             )
 
     def _located(self, node: str) -> str:

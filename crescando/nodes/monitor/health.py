@@ -20,6 +20,7 @@ from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.nodes.monitor.versions import Versions
 from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
+from crescando.routing.roster import Roster, newest
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config, user_tables
 from crescando.transport.credentials import FileCredentials
@@ -97,6 +98,11 @@ class Health:
             and not self.config.failed
             and all(len(each.owners) >= each.replication for each in self.config.replica_sets())
         )
+
+    @property
+    def roster(self) -> Roster | None:
+        """The latest roster of the running nodes."""
+        return newest(node.described.roster for node in self.nodes if node.described and node.host)
 
     @property
     def versions(self) -> Versions:

@@ -40,6 +40,7 @@ Kind = Literal[
     "link_blocked",
     "repair_failing",
     "certificates_expiring",
+    "revocation_incomplete",
     "mixed_versions",
     "upgrade_pending",
 ]
@@ -123,7 +124,7 @@ class Diagnosis:
             yield Problem(
                 "data_lost",
                 f"DATA LOST: every replica of {describe_data(lost)} has stopped or restarted (last held by "
-                f"{_names(*lost.values())}), and the cluster has no data_dir",
+                f"{_names(*lost.values())}), and the cluster has no data directory",
                 _FROM_BACKUP,
             )
         if silent := {

@@ -18,7 +18,7 @@ from msgspec.structs import asdict, replace
 
 from crescando.levels import FIRST_LEVEL, node_refusal
 from crescando.nodes.recovery.evidence import Evidence, Running, layouts_of
-from crescando.nodes.recovery.genesis import renewed
+from crescando.nodes.recovery.genesis import UNSET, renewed, resolved
 from crescando.protocol.discovery import Layout, NodeStatus, Phase, Startup
 from crescando.protocol.findings import Findings
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order, newest
@@ -31,7 +31,7 @@ _KEYS = {
     "supers": "supers.count",
     "replication": "cluster.replication",
     "min_replicas": "cluster.min_replicas",
-    "is_durable": "whether cluster.data_dir is set",
+    "is_durable": "whether cluster.data_dir is a directory",
 }
 
 _RETURNING = ("member", "absent")
@@ -100,11 +100,15 @@ class Census:
     def settings(self) -> FoundingSettings | None:
         """Those on which all files agree, or else the stored ones; None if the files must be corrected."""
         proposed = {each.settings for each in self.states.values()}
+        stored = None if self.roster is None else self.roster.settings
         if len(proposed) == 1:
-            return proposed.pop()
-        if self.roster is None or not all(each.is_durable for each in proposed):
-            return None
-        return self.roster.settings
+            return resolved(proposed.pop(), stored)
+        return stored if all(each.is_durable for each in proposed) else None
+
+    @property
+    def is_min_replicas_unset(self) -> bool:
+        """Whether no file sets it. Every node must compute the same Config, so its own file cannot decide."""
+        return all(each.settings.min_replicas == UNSET for each in self.states.values())
 
     @property
     def disagreement(self) -> str:
@@ -279,7 +283,11 @@ def settings_difference(ours: FoundingSettings, theirs: FoundingSettings) -> str
     """Describe the settings that differ, by their keys in the cluster file."""
     others = asdict(theirs)
     return ", ".join(
-        f"{_KEYS[name]} ({str(value).lower()} and {str(others[name]).lower()})"
+        f"{_KEYS[name]} ({_shown(value)} and {_shown(others[name])})"
         for name, value in asdict(ours).items()
         if value != others[name]
     )
+
+
+def _shown(value: int) -> str:
+    return str(value).lower() if isinstance(value, bool) or value != UNSET else "unset"

@@ -50,12 +50,14 @@ class RecoveryReport:
 
 def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = False) -> RecoveryReport:
     """Start a new router group over the rows that the storage nodes hold; `force` accepts lost ranges."""
-    if file.data_dir is not None:
-        raise SpecError(f"{file.path} sets data_dir; start every node, and the cluster recovers from disk")
+    found = survey(file, credentials)
+    if found.file.data_dir is not None:
+        raise SpecError(
+            f"the cluster of {file.path} has a data directory; start every node, and it recovers from disk"
+        )
     config = Assembly(file.spec).config
     if not isinstance(config, Rubberband):
         raise unsupported(config, "recovery without data_dir")
-    found = survey(file, credentials)
     roster = found.roster or founding_genesis(file).roster
     return as_client(
         found.file, credentials, lambda rpc, _: _Coordinator(found.file, roster, rpc).run(force=force)
@@ -137,7 +139,15 @@ class _Coordinator:
                 raise CrescandoError(reason)
         roster = renewed(self._roster, (x.record for x in self._present.values() if x.record), self._attempt)
         group = {each.node for each in router.routers} if router else set()
-        genesis = resumed_genesis(self._file.spec, roster, state, position, group, level=level)
+        genesis = resumed_genesis(
+            self._file.spec,
+            roster,
+            state,
+            position,
+            group,
+            level=level,
+            is_min_replicas_unset=self._file.spec.min_replicas is None,
+        )
         plan = RecoveryPlan(position, genesis, tuple(holdings))
         await self._step(Phase.RECOVERED, self._present, msgspec.msgpack.encode(plan))
         await self._start(self._present)

@@ -137,6 +137,7 @@ class DiskRecovery:
             census.last_routers,
             census.spared,
             census.level,
+            is_min_replicas_unset=census.is_min_replicas_unset,
         )
         if needed := tuple(each.node for each in genesis.initial("storage") if each.node in census.spared):
             verdict = self._permission(replace(findings, indispensable=needed))

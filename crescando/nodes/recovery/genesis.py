@@ -27,8 +27,11 @@ from crescando.routing.control import Depart, encode_message
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.tables import SavedState, TableConfig
-from crescando.spec import ClusterSpec
+from crescando.spec import ClusterSpec, default_min_replicas
 from crescando.types import MessageKind, ProcessId
+
+UNSET = 0
+"""The ``min_replicas`` that a node proposes if its file has none. No roster has it; see `resolved`."""
 
 
 class Genesis(msgspec.Struct, frozen=True, array_like=True):
@@ -75,8 +78,17 @@ def settings_of(file: ClusterFile) -> FoundingSettings:
         spec.supers,
         spec.replication,
         is_durable=file.data_dir is not None,
-        min_replicas=spec.min_replicas,
+        min_replicas=spec.min_replicas or UNSET,
     )
+
+
+def resolved(proposed: FoundingSettings, stored: FoundingSettings | None = None) -> FoundingSettings:
+    """Fill in an unset ``min_replicas``: the stored value holds until ``replication`` changes."""
+    if proposed.min_replicas != UNSET:
+        return proposed
+    if stored is not None and stored.replication == proposed.replication:
+        return replace(proposed, min_replicas=stored.min_replicas)
+    return replace(proposed, min_replicas=default_min_replicas(proposed.replication))
 
 
 def record_of(file: ClusterFile, entry: NodeEntry) -> NodeRecord:
@@ -87,7 +99,7 @@ def record_of(file: ClusterFile, entry: NodeEntry) -> NodeRecord:
 def founding_genesis(file: ClusterFile) -> Genesis:
     """Return the genesis of a new cluster without a data directory."""
     founders = tuple(replace(record_of(file, x), incarnation=1) for x in file.entries if x.is_founding)
-    roster, names = Roster(settings_of(file), founders), InitialProcesses.of(file.spec)
+    roster, names = Roster(resolved(settings_of(file)), founders), InitialProcesses.of(file.spec)
     config = Components.of(file.spec).make_config(file.spec, names.storages, names.supers, _hosts(roster))
     return Genesis(roster, config.encode())
 
@@ -115,12 +127,15 @@ def resumed_genesis(
     last_routers: Collection[str] = (),
     spared: Collection[str] = (),
     level: int = LEVEL,
+    *,
+    is_min_replicas_unset: bool = False,
 ) -> Genesis:
     """Return the genesis of a cluster that continues from a state, given its `renewed` roster.
 
     The nodes of `last_routers` stay in the router group. Standbys take the places of absent nodes.
     The `spared` storage nodes begin as failed members, unless they have a last replica. So do absent nodes
-    on which a routing plug-in has placed tables, since those cannot move.
+    on which a routing plug-in has placed tables, since those cannot move. If ``min_replicas`` is unset
+    and the roster has the default, it follows the number of replicas, which a move may have changed.
     """
     settings, routers, storages = roster.settings, _members(roster, "router"), _members(roster, "storage")
     lost = _absent_holders(roster, state)
@@ -133,13 +148,14 @@ def resumed_genesis(
         tuple(storages[: settings.storages]),
         tuple(supers[: settings.supers]),
     )
+    is_default = is_min_replicas_unset and settings.min_replicas == default_min_replicas(settings.replication)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # `crescando doctor` reports an even number of routers.
         spec = dataclasses.replace(
             spec,
             storages=settings.storages,
             replication=settings.replication,
-            min_replicas=settings.min_replicas,
+            min_replicas=None if is_default else settings.min_replicas,
             labels={each.node: each.labels for each in roster.nodes if each.labels},
         )
     assembly = resume_assembly(spec, state, position, [each.node for each in storages], names, _hosts(roster))

@@ -25,7 +25,7 @@ from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, level_of_for
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, role_of
 from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
-from crescando.nodes.recovery.census import Census, settings_difference
+from crescando.nodes.recovery.census import Census
 from crescando.nodes.recovery.from_disk import DiskRecovery, UnprovenError
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart, founding_genesis, record_of, settings_of
 from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
@@ -211,6 +211,11 @@ class NodeStartup:
                 raise NodeRefusedError(refusal)
             if refusal := census.outdated.get(self._entry.node, ""):
                 raise NodeRefusedError(refusal)
+            if revocation := self._neighbours.revocation(self._rpc):
+                raise NodeRefusedError(
+                    f"{revocation}, as after its host was replaced or removed; leave it stopped, or give it "
+                    "a new folder from 'crescando hosts'"
+                )
             start = None
             if census.running:
                 start = await self._join(census)
@@ -327,11 +332,12 @@ class NodeStartup:
 
     async def _join(self, census: Census) -> ProcessStart | None:
         """Join the running cluster; None if it is not ready, or must first restart from disk."""
-        roster, poller = census.roster, self.poller
+        roster = census.roster
         assert roster is not None
-        if roster.settings.is_durable != poller.state.settings.is_durable and self._entry.role == "storage":
-            difference = settings_difference(poller.state.settings, roster.settings)
-            raise SpecError(f"{self._file.path} and the running cluster differ in {difference}; correct it")
+        # Without ``data_dir``, the next attempt finds the cluster and follows it; see `lifecycle.make_node`.
+        must_agree = self._entry.role == "storage" or not self._file.has_data_dir
+        if must_agree and (conflict := self._file.durability_conflict(roster)):
+            raise SpecError(conflict)
         await self._check_name_is_free(roster)
         routers = [
             each.node for each in roster.nodes if each.role == "router" and each.node in census.running

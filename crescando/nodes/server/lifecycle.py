@@ -10,6 +10,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 
@@ -17,6 +18,7 @@ from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for
+from crescando.nodes.discovery import survey
 from crescando.nodes.recovery.startup import NodeRefusedError
 from crescando.nodes.server.node import Node
 from crescando.process import LEFT
@@ -58,7 +60,11 @@ def make_node(
     """Create the named node. `certificate` overrides the file in the cluster's certificate directory."""
     entry = file.entry(name)
     path = certificate_for(file, entry) if certificate is None else certificate
-    return Node(file, entry, FileCredentials(path), founds=founds, replaces=replaces, compiles=compiles)
+    credentials = FileCredentials(path)
+    if file.data_dir is not None and file.may_be_in_memory(entry.node):
+        # A running cluster cannot become durable node by node.
+        file = replace(file, data_dir=survey(file, credentials).file.data_dir)
+    return Node(file, entry, credentials, founds=founds, replaces=replaces, compiles=compiles)
 
 
 def run_node(
@@ -138,7 +144,7 @@ def run_node(
     if obstacle and not is_cluster_stopping():
         failed(
             f"DATA LOST: stopped with the last copy of a key range, because {obstacle}; "
-            "set cluster.data_dir to keep rows across restarts"
+            "only a cluster with a data directory keeps rows across restarts"
         )
         return EXIT_DATA_LOST
     if should_stop():

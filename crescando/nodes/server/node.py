@@ -37,7 +37,14 @@ from crescando.durability.roster_file import ROSTER, RosterFile
 from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.engine.parallel import SERIAL
-from crescando.errors import CrescandoError, DeadlineError, DiskError, PluginError, SpecError
+from crescando.errors import (
+    CredentialsError,
+    CrescandoError,
+    DeadlineError,
+    DiskError,
+    PluginError,
+    SpecError,
+)
 from crescando.levels import level_of
 from crescando.nodes.address_book import addresses_of
 from crescando.nodes.client_limits import changed_limits
@@ -67,6 +74,7 @@ from crescando.protocol.discovery import (
     NodeState,
     NodeStatus,
     ReadFile,
+    Revoke,
     RosterReply,
     ShareRoster,
     StartupRequest,
@@ -83,7 +91,7 @@ from crescando.runtime.pump import Pump
 from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
-from crescando.transport.credentials import Credentials
+from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.types import ProcessId
 from crescando.warming import hasten, warm_kernels
 from crescando.warming.sources import FOR_LOADS
@@ -137,7 +145,7 @@ class Node:
         self.file = file
         self.me = ProcessId(entry.role, entry.node, 0)
         self.ended = threading.Event()
-        self._entry = entry
+        self._entry, self._credentials = entry, credentials
         self._founds = founds and file.data_dir is None
         self._compiles = compiles
         self._components = Assembly(file.spec).components
@@ -167,6 +175,8 @@ class Node:
         requester = ProcessId(NODE, entry.node, 2 + secrets.randbits(52))
         self._rpc = NodeClient(DiscoveryClient(requester), self._transport, self._loop)
         self._neighbours.on_move = self._rpc.disconnect
+        if isinstance(credentials, FileCredentials):
+            self._neighbours.serial = lambda: credentials.certificate.serial
         self._startup = NodeStartup(
             file,
             entry,
@@ -514,6 +524,8 @@ class Node:
                 if request.restart and self.file.data_dir and self._neighbours.roster is not None:
                     self._restart(f"the cluster restarts from disk: {request.restart}")
                 return self._startup.reply(request, leader.broadcast.membership.members if leader else ())
+            case Revoke():
+                return RosterReply(None, self._revoke(request.serials))
             case ShareRoster():
                 self._is_reachable.set()
                 self._neighbours.learn(request.roster)
@@ -526,6 +538,16 @@ class Node:
             fault = leader.request(request)
             pump.schedule_turn()
         return RosterReply(self._neighbours.roster, fault)
+
+    def _revoke(self, serials: tuple[str, ...]) -> str:
+        """Add certificates to the deny-list, which the transport reloads; return why that failed."""
+        if not isinstance(self._credentials, FileCredentials):
+            return "it has no deny-list"
+        try:
+            self._credentials.deny(serials)
+        except CredentialsError as error:
+            return str(error)
+        return ""
 
     def _store_level(self) -> None:
         """Keep an earlier release out of the directory of a router or supervisor, which has no journal."""
@@ -575,7 +597,7 @@ def _open_directory(file: ClusterFile, entry: NodeEntry, stack: ExitStack) -> Da
     """Lock a node's data directory. A router or supervisor can do without one."""
     if file.data_dir is None:
         return None
-    path = (file.data_dir / entry.node).expanduser()
+    path = file.data_dir / entry.node
     try:
         return DataDirectory(stack.enter_context(locked(path, NodeDisk)), file.spec.durability, "node")
     except DiskError as error:

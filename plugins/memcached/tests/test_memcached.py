@@ -137,6 +137,7 @@ def test_flights_as_processes(start, tmp_path):
         storages.count = 1
         supers.count = 1
         [cluster]
+        data_dir = ":memory:"
         replication = 1
         engine = "memcached"
         [options.engine]

@@ -18,6 +18,7 @@ from crescando.testing.acceptance import check_flights, check_schema, launched
 SITES = {"east": ["r1", "r2", "s1", "u1", "u2"], "west": ["r3", "s2", "u3"]}
 SETTINGS = f"""
 [cluster]
+data_dir = ":memory:"
 replication = 2
 consensus = "sites"
 placement = "sites"

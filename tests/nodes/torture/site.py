@@ -292,7 +292,7 @@ def _write_cluster(folder: Path, suspicion_s: float) -> ClusterFile:
     path = folder / "cluster.toml"
     path.write_text(
         f"[cluster]\nname = 'torture'\nreplication = 3\ncertificates = '{folder / 'certs'}'\n"
-        f"listen = '{INNER}'\n"
+        f"listen = '{INNER}'\ndata_dir = ':memory:'\n"
         f"[routers]\ncount = {ROUTERS}\n[storages]\ncount = {STORAGES}\nstandby = {STANDBYS}\n"
         f"[supers]\ncount = {SUPERS}\n[supervision]\nsuspicion_s = {suspicion_s}\n[addresses]\n"
         + "".join(f"{node} = '{OUTER}:{port}'\n" for node, port in ports.items())
