@@ -28,6 +28,7 @@ PACKAGES = {
     "pgbouncer": "pgbouncer",
     "postgres": "postgresql",
     "psql": "postgresql-client",
+    "sqlite3": "sqlite3",
     "sysbench": "sysbench",
     "tc": "iproute2",
 }

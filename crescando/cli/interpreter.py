@@ -22,6 +22,7 @@ from crescando.cli.progress import StatementBar
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
+from crescando.cli.sqlite_types import translated
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
 from crescando.expressions.values.columns import string_column
 from crescando.query.ddl.rendering import create_table_statement
@@ -100,7 +101,7 @@ class Interpreter:
         try:
             script = read_script(path)
             is_dumped = is_pg_dump(script)
-            for line, command in split_commands(script):
+            for line, command in translated(split_commands(script), path):
                 try:
                     self.execute(command, is_dumped=is_dumped)
                 except CrescandoError as error:
@@ -185,7 +186,8 @@ class Interpreter:
             return self._sql(statement, POSTGRES)
         if self._sequences.execute(statement) or self._dump.execute(statement):
             return None
-        return self._sql(self._dump.prepare(statement), NATIVE)
+        self._dump.prepare(statement)
+        return self._sql(statement, NATIVE)
 
     def _run_on_sequence(self, statement: str) -> Any:
         """Only warn if the target of a dump lacks a sequence, or has kept it from an earlier load."""

@@ -10,7 +10,7 @@ from crescando.catalog.constraints import ForeignKey
 from crescando.cli.scripts import keyword
 from crescando.errors import CrescandoError, StatementError
 from crescando.sql.dialects import CRESCANDO
-from crescando.sql.lexicon import OPAQUE, STRING
+from crescando.sql.lexicon import STRING
 from crescando.sql.parser import Parser, quote_name
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
@@ -18,10 +18,6 @@ _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}
 _INTERNAL = re.compile(
     r'(?i)(?:delete from|create table(?: if not exists)?) "?sqlite_sequence\b'
     r'|insert into "?sqlite_stat[1-4]\b'
-)
-_VALUE = re.compile(
-    rf"{OPAQUE}|\bchar\((?P<code>10|13)\)|\bunistr\((?P<escaped>{STRING})\)"
-    r"|(?<![\w.])(?P<real>(?=[0-9.]{19})[0-9]+\.[0-9]+)(?![\w.])"
 )
 
 _COMMIT_BYTES = 8 << 20
@@ -58,18 +54,15 @@ class SqliteDump:
             return False
         return True
 
-    def prepare(self, statement: str) -> str:
-        """Return a statement with a dump's notation for floats and control characters replaced."""
+    def prepare(self, statement: str) -> None:
+        """Commit before an INSERT if the dump's transaction has grown large."""
         if not self._session.in_transaction:
             self._n_bytes = None
-        if not self._is_active or keyword(statement) != "INSERT":
-            return statement
-        if self._n_bytes is not None:
+        if self._is_active and self._n_bytes is not None and keyword(statement) == "INSERT":
             self._n_bytes += len(statement) + 512
             if self._n_bytes > _COMMIT_BYTES:
                 self._session.sql("COMMIT")
                 self._begin()
-        return _VALUE.sub(_standard_value, statement)
 
     def finish(self) -> None:
         """Enforce the suspended foreign keys. Raise `StatementError` for those that the rows violate."""
@@ -118,12 +111,3 @@ def _created_table(statement: str) -> str | None:
     cursor = Parser.of(statement, CRESCANDO)
     is_table = cursor.accept("create table if not exists", "create table")
     return cursor.relation().name if is_table else None
-
-
-def _standard_value(found: re.Match[str]) -> str:
-    if found["real"]:
-        # SQLite prints a float with 20 digits, so 0.99 would not fit a decimal column.
-        return repr(float(found["real"]))
-    if found["code"]:
-        return f"'{chr(int(found['code']))}'"
-    return f"E{found['escaped']}" if found["escaped"] else found[0]

@@ -7,7 +7,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.client.data.arrow_strings import is_parsed, is_uuid, spell
+from crescando.client.data.arrow_strings import as_strings, is_parsed, is_uuid, spell
 from crescando.files import dates, numbers
 from crescando.files.base import as_numpy, matches
 from crescando.files.jsonlines import array_literals
@@ -19,7 +19,7 @@ _NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinit
 def is_formatted(stored: Any) -> bool:
     """Return whether an Arrow type is formatted for a string column even without ``--type``."""
     types = pa.types
-    tests = is_wide, is_uuid, types.is_time, types.is_duration, types.is_nested
+    tests = is_wide, is_uuid, types.is_time, types.is_duration, types.is_interval, types.is_nested
     return any(test(stored) for test in tests)
 
 
@@ -37,9 +37,8 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
     if array.null_count == len(array):
         return pa.nulls(len(array), target)
     if kind is DataType.STRING:
-        is_decimal = types.is_decimal(stored)
-        is_special = is_decimal or is_uuid(stored) or types.is_nested(stored) or types.is_duration(stored)
-        return spell(array) if is_special else array.cast(target)
+        tests = types.is_decimal, is_uuid, types.is_nested, types.is_duration, types.is_interval
+        return spell(array) if any(test(stored) for test in tests) else as_strings(array)
     if kind.descriptor.element and stored == pa.string():
         return array_literals(array)
     if kind.descriptor.element is DataType.TIMESTAMP and types.is_nested(stored) and timezone:
@@ -81,8 +80,7 @@ def _exact(strings: Any, kind: DataType) -> Any:
 def _cast_temporal(array: Any, target: Any, timezone: str | None) -> Any:
     """Convert dates and timestamps. `timezone` applies to values without one; instants keep UTC."""
     is_zoned = getattr(array.type, "tz", None) is not None
-    # An explicit type drops nanoseconds.
-    local = array.cast(pa.timestamp("us"), safe=getattr(array.type, "unit", "") != "ns")
+    local = array.cast(pa.timestamp("us"))
     if pa.types.is_date(target):
         days = local.cast(target)
         if pc.any(pc.not_equal(days.cast(local.type), local)).as_py():

@@ -2,39 +2,43 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from crescando.client.data.arrow_strings import decoded, is_parsed
 from crescando.client.data.inference import WIDE_SCALE, infer_type
+from crescando.datatypes.registry import PRECISION_MAX
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError, TypeMismatchError
 from crescando.files import casts
 from crescando.files.base import Findings, Options, RowBatch, find_name, shown
 from crescando.files.columns import Columns, first_failure
 from crescando.files.dataset import Dataset
 from crescando.files.declared import DeclaredStrings
+from crescando.files.logical_types import LogicalTypes, have_same_timestamps, truncate_nanoseconds
 from crescando.files.source import BLOCK_BYTES, SourceFile
 from crescando.schema import DIGITS_MAX, DataType
 
 _BATCH_ROWS = 65_536
+_TRUNCATED = "nanoseconds were truncated to microseconds"
 
 
 class _File:
     """One file. `types` has its columns, including a named pandas index that is stored only as a range."""
 
-    def __init__(self, source: SourceFile, format: str) -> None:
+    def __init__(self, source: SourceFile, format: str, findings: Findings) -> None:
         self._source, self._format = source, format
         with self._reading():
-            schema, n_rows, self._read = (_open_parquet if format == "parquet" else _open_arrow)(source)
-            self.types = {each.name: decoded(pa.nulls(0, each.type)).type for each in schema}
+            opened = _open_parquet(source, findings) if format == "parquet" else _open_arrow(source)
+            schema, self._logical, n_rows, self._read = opened
+            self.types = {x.name: self._values(x.name, pa.nulls(0, x.type), 0).type for x in schema}
+        self.unknown = self._logical.unknown
         if len(self.types) < len(schema):
             name = max(schema.names, key=schema.names.count)
             raise FileError("the name occurs twice; rename one", column=name)
@@ -46,7 +50,8 @@ class _File:
 
     def batches(self, wanted: Sequence[str], strings: Collection[str]) -> Iterator[RowBatch]:
         """Yield some columns. Those that become plain `strings` may keep their dictionary encoding."""
-        encodable = [name for name in strings if self.types.get(name) == pa.string()]
+        plain = [name for name in strings if name not in self._logical.conversions]
+        encodable = [name for name in plain if self.types.get(name) == pa.string()]
         names, n_rows = [name for name in wanted if name in self.types and name not in self.ranges], 0
         with self._reading():
             for batch in self._read(names, encodable):
@@ -54,7 +59,7 @@ class _File:
                 columns = {
                     name: array
                     if name in encodable and pa.types.is_dictionary(array.type)
-                    else decoded(array)
+                    else self._values(name, array, n_rows)
                     for name, array in zip(names, map(batch.column, names), strict=True)
                 }
                 for name in self.ranges.keys() & set(wanted):
@@ -66,20 +71,40 @@ class _File:
             problem = "the pandas index in the metadata does not match the rows; omit it with --ignore"
             raise FileError(problem, column=next(iter(self.ranges)))
 
+    def _values(self, name: str, stored: Any, n_before: int) -> Any:
+        """Return the logical values of a column's batch, which follows `n_before` rows."""
+        if (convert := self._logical.conversions.get(name)) is None:
+            return decoded(stored)
+        try:
+            return decoded(convert(stored))
+        except ValueError as error:
+            row = n_before + first_failure(convert, stored) + 1
+            raise FileError(f"{error}, or omit the column with --ignore", row, name) from error
+
     @contextmanager
     def _reading(self) -> Iterator[None]:
         try:
             yield
+        except pa.ArrowNotImplementedError as error:
+            fix = "write it with another type or encoding"
+            if "more than 64 bits" in str(error):
+                fix = "in Polars, cast Int128 and UInt128 to Decimal(38, 0) or String"
+            raise FileError(f"pyarrow cannot read the file ({str(error).strip()}); {fix}") from error
         except (pa.ArrowException, OSError, UnicodeError) as error:
             problem = f"the file is truncated, damaged or not {self._format.title()}"
             raise FileError(f"{problem} ({str(error).strip()})") from error
 
 
-_Opened = tuple[Any, int | None, Callable[[list[str], Collection[str]], Iterator[Any]]]
-"""A schema, the row count if known, and a function that yields batches with at least the given columns."""
+class _Opened(NamedTuple):
+    """A file of either format. `read` yields batches with at least the given columns."""
+
+    schema: Any
+    logical: LogicalTypes
+    n_rows: int | None
+    read: Callable[[list[str], Collection[str]], Iterator[Any]]
 
 
-def _open_parquet(source: SourceFile) -> _Opened:
+def _open_parquet(source: SourceFile, findings: Findings) -> _Opened:
     # Nanoseconds, the default unit of INT96, overflow outside the years 1677 to 2262.
     open_file = partial(
         pq.ParquetFile,
@@ -90,21 +115,26 @@ def _open_parquet(source: SourceFile) -> _Opened:
         page_checksum_verification=True,
     )
     file = open_file()
+    logical = LogicalTypes(file.schema_arrow, file.metadata)
 
-    # Spark writes instants as INT96, a type that Arrow reads without a zone.
-    is_spark = b"org.apache.spark.version" in (file.metadata.metadata or {})
-    instants = {each.path for each in file.schema if is_spark and each.physical_type == "INT96"}
-
-    def zoned(schema: Any) -> Any:
-        fields = [x.with_type(pa.timestamp("us", "UTC")) if x.name in instants else x for x in schema]
-        return pa.schema(fields, schema.metadata)
+    def check_int96(index: int, n_rows: int, names: list[str]) -> None:
+        """Warn if reading a row group in microseconds drops nanoseconds."""
+        exact = open_file(metadata=file.metadata, coerce_int96_timestamp_unit="ns")
+        readings = (each.iter_batches(n_rows, [index], names, use_threads=False) for each in (file, exact))
+        for coarse, fine in zip(*readings, strict=True):
+            for name in names:
+                if not have_same_timestamps(coarse.column(name), fine.column(name)):
+                    findings.warn(FileError(_TRUNCATED, column=name))
 
     def read(names: list[str], encodable: Collection[str]) -> Iterator[Any]:
         n_read, strings = 0, (pa.string(), pa.large_string())
         encodable = [x.name for x in file.schema_arrow if x.name in encodable and x.type in strings]
+        int96 = [name for name in names if name in logical.int96]
         for index in range(file.num_row_groups):
             group = file.metadata.row_group(index)
             n_rows = min(_BATCH_ROWS, 1 + BLOCK_BYTES * group.num_rows // max(1, group.total_byte_size))
+            if int96:
+                check_int96(index, n_rows, int96)
             repetitive = [
                 each.path_in_schema
                 for each in map(group.column, range(group.num_columns))
@@ -114,9 +144,9 @@ def _open_parquet(source: SourceFile) -> _Opened:
             for batch in reader.iter_batches(n_rows, [index], names, use_threads=False):
                 n_read += len(batch)
                 source.position = source.size * n_read // max(1, file.metadata.num_rows)
-                yield batch.cast(zoned(batch.schema)) if instants.intersection(names) else batch
+                yield batch
 
-    return zoned(file.schema_arrow), file.metadata.num_rows, read
+    return _Opened(file.schema_arrow, logical, file.metadata.num_rows, read)
 
 
 def _is_repetitive(chunk: Any) -> bool:
@@ -151,7 +181,7 @@ def _open_arrow(source: SourceFile) -> _Opened:
             n_rows = min(_BATCH_ROWS, 1 + BLOCK_BYTES * len(batch) // max(1, batch.get_total_buffer_size()))
             yield from (batch.slice(start, n_rows) for start in range(0, len(batch), n_rows))
 
-    return schema, None, read
+    return _Opened(schema, LogicalTypes(schema), None, read)
 
 
 def _index_ranges(schema: Any) -> Iterator[tuple[str, range]]:
@@ -168,8 +198,8 @@ class ColumnarInput:
         self._dataset, self._options, self._findings = dataset, options, findings
         self._stored: dict[str, Any] = {}  # Each column's Arrow type, merged over the files.
         for index in range(len(dataset.paths)):
-            with dataset.open(index) as (source, _):
-                self._merge(_File(source, dataset.format), columns)
+            with dataset.open(index) as (source, own):
+                self._merge(_File(source, dataset.format, own), columns)
         self._types: dict[str, DataType] = {}
         self._casts: set[str] = set()  # The columns that `convert` must cast.
         for name in columns.add(self._stored):
@@ -192,14 +222,21 @@ class ColumnarInput:
         options, existing = self._options, columns.existing
         for name in sorted(file.partial_indexes):
             self._warn(name, "this pandas index is not stored with the rows; write it with index=True")
+        overridden = {find_name(key, file.types) for key in (*options.types, *options.ignore)}
         for name, kind in file.types.items():
+            if name in file.unknown and name not in overridden:
+                raise FileError(
+                    f"the extension type {file.unknown[name]!r} is not supported; load the {kind} that "
+                    "encodes it with --type, or omit it with --ignore",
+                    column=name,
+                )
             if name in file.ranges and existing and not find_name(name, existing.column_names):
                 self._warn(name, "the table has no column for this pandas index, so it was not loaded")
                 continue
             earlier = self._stored.setdefault(name, kind)
             if (common := kind if earlier == kind else _common_type(earlier, kind)) is not None:
                 self._stored[name] = common
-            elif all(find_name(key, file.types) != name for key in (*options.types, *options.ignore)):
+            elif name not in overridden:
                 problem = f"the type is {kind} here, but {earlier} in an earlier file; specify --type"
                 raise FileError(problem, column=name)
 
@@ -219,6 +256,9 @@ class ColumnarInput:
     def convert(self, batch: RowBatch) -> RowBatch:
         """Apply the casts. Staging performs the lossless conversions."""
         arrays = dict(batch.columns)
+        for name, array in arrays.items():
+            if self._types[name] is not DataType.STRING:
+                arrays[name] = truncate_nanoseconds(array, partial(self._warn, name, _TRUNCATED))
         for name in [name for name in arrays if name in self._casts]:
             array, kind = arrays[name], self._types[name]
             cast = partial(casts.cast, kind=kind, timezone=self._options.timezone)
@@ -229,7 +269,9 @@ class ColumnarInput:
                 raise FileError(problem, column=name) from None
             except ValueError, OverflowError:
                 row = first_failure(cast, array)
-                problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
+                problem = "a date or time is infinite or out of range; correct it"
+                with suppress(ValueError, OverflowError):  # Python cannot hold such a value either.
+                    problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
                 raise FileError(problem, int(batch.lines[row]), name) from None
             if pa.types.is_temporal(array.type) and not is_parsed(kind):
                 self._check_temporal(name, array, kind)
@@ -248,47 +290,47 @@ class ColumnarInput:
             self._warn(name, "the values have no time zone and were read as UTC; see --timezone")
         if kind in (DataType.TIMESTAMP_NTZ, DataType.DATE) and is_zoned:
             self._warn(name, f"{kind.value} has no time zone, so the values are in UTC; see --type")
-        if kind is not DataType.STRING and getattr(array.type, "unit", "") == "ns":
-            ticks = array.cast(pa.int64())
-            if pc.any(pc.not_equal(pc.multiply(pc.divide(ticks, 1000), 1000), ticks)).as_py():
-                self._warn(name, "nanoseconds were truncated to microseconds")
 
     def _warn(self, name: str, problem: str) -> None:
         self._findings.warn(FileError(problem, column=name))
 
     def _read(self, names: list[str], strings: Collection[str] = ()) -> Iterator[RowBatch]:
         return self._dataset.batches(
-            lambda source, _: _File(source, self._dataset.format).batches(names, strings)
+            lambda source, own: _File(source, self._dataset.format, own).batches(names, strings)
         )
 
     def _infer(self, name: str, stored: Any) -> DataType:
-        """Choose a type. A wide number gets the closest one that holds all its values, or else string."""
+        """Choose a type that holds all values of a column."""
         if pa.types.is_nested(stored):
             return DataType.STRING
         if casts.is_wide(stored):
-            candidates = [DataType.INT64]
-            if pa.types.is_decimal(stored):
-                scales = sorted(range(DIGITS_MAX + 1), key=lambda n: abs(n - min(stored.scale, WIDE_SCALE)))
-                candidates = [DataType.decimal(DIGITS_MAX, scale) for scale in scales]
-            for kind in candidates:
-                with suppress(pa.ArrowInvalid):
-                    for batch in self._read([name]):
-                        for array in batch.columns.values():
-                            array.cast(kind.descriptor.arrow(pa))
-                    return kind
-        elif not (pa.types.is_time(stored) or pa.types.is_duration(stored)):
-            try:
-                return infer_type(name, pa.nulls(0, stored))
-            except TypeMismatchError:
-                raise FileError(
-                    f"no column type holds {stored}; omit it with --ignore", column=name
-                ) from None
-        exact = "vardecimal" if casts.is_wide(stored) else infer_type(name, pa.nulls(0, stored)).value
-        option = shlex.quote(f"{name}={exact}")
-        self._findings.warnings[name] = (
-            f"column {name!r} is string; --type {option} keeps the meaning of {stored}"
-        )
-        return DataType.STRING
+            return self._narrowed(name, stored)
+        try:
+            return infer_type(name, pa.nulls(0, stored))
+        except TypeMismatchError:
+            raise FileError(f"no column type holds {stored}; omit it with --ignore", column=name) from None
+
+    def _narrowed(self, name: str, stored: Any) -> DataType:
+        """Choose the type of a wide number: a 64-bit one if the values fit, since that is faster."""
+        candidates, precision, scale = [DataType.INT64], 20, 0
+        if pa.types.is_decimal(stored):
+            precision, scale = stored.precision, stored.scale
+            scales = sorted(range(DIGITS_MAX + 1), key=lambda n: abs(n - min(scale, WIDE_SCALE)))
+            candidates = [DataType.decimal(DIGITS_MAX, each) for each in scales]
+        for batch in self._read([name]):
+            for array in batch.columns.values():
+                candidates = [kind for kind in candidates if _fits(array, kind)]
+        if candidates:
+            return candidates[0]
+        return DataType.decimal(precision, scale) if 0 <= scale <= precision <= PRECISION_MAX else VARDECIMAL
+
+
+def _fits(numbers: Any, kind: DataType) -> bool:
+    try:
+        numbers.cast(kind.descriptor.arrow(pa))
+    except pa.ArrowInvalid:
+        return False
+    return True
 
 
 def _common_type(first: Any, second: Any) -> Any:

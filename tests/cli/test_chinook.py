@@ -99,6 +99,12 @@ def test_the_sqlite_script(tmp_path):
         compare(tmp_path, script, database.execute, lambda query: query.replace("_", ""))
 
 
+def test_a_dump_of_sqlite(tmp_path):
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript(read("Chinook_Sqlite"))
+        compare(tmp_path, "\n".join(database.iterdump()), database.execute, lambda x: x.replace("_", ""))
+
+
 def test_the_postgresql_script(tmp_path):
     require("postgres")
     script = re.sub(r"(?m)^(DROP DATABASE|CREATE DATABASE|\\c) .*", "", read("Chinook_PostgreSql"))

@@ -123,6 +123,59 @@ def test_a_dump_that_violates_a_foreign_key_is_reported(store, tmp_path):
         load(store, tmp_path, sqlite_dump(SQLITE + "DELETE FROM parent"))
 
 
+@pytest.mark.parametrize(
+    ("declared", "values", "kind", "stored"),
+    [
+        ("REAL", "1700000050.25", "float64", [1700000050.25]),
+        ("SMALLINT", "1 << 40", "int64", [1 << 40]),
+        ("INT", "1), (1.5", "float64", [1.0, 1.5]),
+        ("NUMERIC", "0.00042", "vardecimal", [Decimal("0.00042")]),
+        ("NUMERIC(6,2)", "0.99", "decimal(6,2)", [Decimal("0.99")]),
+        ("NUMERIC(6,2)", "0.125", "vardecimal", [Decimal("0.125")]),
+        ("BOOLEAN", "0), ('t'", "bool", [False, True]),
+        ("BOOLEAN", "0), (2", "int64", [0, 2]),
+        ("DATE", "'2024-01-31'", "date", [dt.date(2024, 1, 31)]),
+        ("DATE", "'2024-02-30'", "string", ["2024-02-30"]),
+        ("DATETIME", "1700000050", "int64", [1700000050]),
+        ("DATETIME", "'2024-01-31 10:00:00.123456789'", "string", ["2024-01-31 10:00:00.123456789"]),
+        ("TIMESTAMP", "'2024-01-31 10:00'", "timestamp", [dt.datetime(2024, 1, 31, 10, tzinfo=dt.UTC)]),
+        ("TIME", "'10:00'), ('10:00:00.500'", "time", [dt.time(10), dt.time(10, 0, 0, 500_000)]),
+        ("TIME", "'10:00:00.1234567'", "string", ["10:00:00.1234567"]),
+        ("JSON", "'5'), ('[1]'", "string", ["5", "[1]"]),
+        ("", "NULL", "string", [None]),
+        ("DEFAULT 5 CHECK (v > 0)", "7", "int64", [7]),
+    ],
+)
+def test_sqlite_types(store, tmp_path, declared, values, kind, stored):
+    load(store, tmp_path, sqlite_dump(f"CREATE TABLE t (v {declared}); INSERT INTO t VALUES ({values})"))
+    assert store.table("t").schema.column("v").type.value == kind
+    assert store.sql("SELECT v FROM t ORDER BY v").rows() == [(each,) for each in stored]
+
+
+def test_a_script_for_sqlite_follows_its_affinities(store, tmp_path):
+    script = r"""PRAGMA foreign_keys = off;
+        CREATE TABLE [T] (`a b` TEXT, g REAL GENERATED ALWAYS AS (r * 2) STORED, r REAL, n INT,
+            PRIMARY KEY (n));
+        CREATE VIEW v AS SELECT CAST(n AS REAL) AS x, 'AS REAL)' AS y FROM t;
+        INSERT INTO t (N, "a b", r) VALUES ('16777217', 5, -Inf), (2.0, unistr('\\\u000a'), 1);
+        INSERT INTO t (n, r) VALUES (1 + 2, 0.1);
+    """
+    load(store, tmp_path, script)
+    assert store.sql("SELECT * FROM t ORDER BY n").rows() == [
+        ("\\\n", 2.0, 1.0, 2),
+        (None, 0.2, 0.1, 3),
+        ("5", float("-inf"), float("-inf"), 16777217),
+    ]
+    assert store.sql("SELECT max(x), max(y) FROM v").rows() == [(16777217.0, "AS REAL)")]
+
+
+def test_iterdump_suspends_foreign_keys_and_other_scripts_keep_their_types(store, tmp_path):
+    load(store, tmp_path, sqlite_dump(SQLITE).removeprefix("PRAGMA foreign_keys=OFF;"))
+    load(store, tmp_path, "BEGIN TRANSACTION; CREATE TABLE t (p INT); INSERT INTO t VALUES (1); COMMIT;")
+    assert [store.table(name).schema.column("p").type.value for name in ("child", "t")] == ["int64", "int32"]
+    assert store.table("child").schema.enforced
+
+
 def test_continue_on_error(capsys):
     script = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; SELECT 7 AS n"
     assert main(["sql", "--csv", "--continue-on-error", script]) == 2

@@ -126,6 +126,8 @@ def _as_json(array: Any, definition: ColumnDef) -> Any:
         return json_values(array)
     except NotImplementedError as error:
         raise _mismatch(definition, array.type, "convert it to JSON strings") from error
+    except ValueError as error:
+        raise TypeMismatchError.of_value(definition.name, None, str(error), "22008") from error
 
 
 def marked_normal(array: Any) -> Any:

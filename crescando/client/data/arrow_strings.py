@@ -47,6 +47,14 @@ def decoded(array: Any) -> Any:
     return array.cast(pa.string()) if kind in _STRINGS else array
 
 
+def as_strings(array: Any) -> Any:
+    """Cast values to strings. Raises ValueError for a date or time that Arrow prints as out of range."""
+    strings = array.cast(pa.string())
+    if pa.types.is_temporal(array.type) and pc.any(pc.starts_with(strings, "<")).as_py():
+        raise ValueError("a date or time is infinite or out of range")
+    return strings
+
+
 def spell(array: Any) -> Any:
     """Format values as strings, and nested ones as JSON."""
     kind = array.type
@@ -57,13 +65,15 @@ def spell(array: Any) -> Any:
     if kind in _BINARIES or pa.types.is_fixed_size_binary(kind):
         return _mapped(array, lambda value: "\\x" + value.hex())
     if pa.types.is_timestamp(kind):
-        strings = array.cast(pa.timestamp("ns" if kind.unit == "ns" else "us")).cast(pa.string())
+        strings = as_strings(array.cast(pa.timestamp("ns" if kind.unit == "ns" else "us")))
         strings = pc.replace_substring_regex(strings, r"\.0+$", "")
         return concat(pc.replace_substring(strings, " ", "T"), "Z" if kind.tz else "")
     if pa.types.is_duration(kind):
         digits = {"s": 0, "ms": 3, "us": 6, "ns": 9}[kind.unit]
         return _mapped(array.cast(pa.int64()), lambda ticks: iso_duration(ticks, digits))
-    strings = array.cast(pa.string())
+    if kind == pa.month_day_nano_interval():
+        return _mapped(array, _iso_interval)
+    strings = as_strings(array)
     if pa.types.is_floating(kind):
         strings = pc.if_else(
             pc.ascii_is_decimal(pc.ascii_ltrim(strings, "-")), concat(strings, ".0"), strings
@@ -74,6 +84,12 @@ def spell(array: Any) -> Any:
     return strings
 
 
+def _iso_interval(value: Any) -> str:
+    """Format an interval in ISO 8601, with a sign on each part as in PostgreSQL."""
+    seconds = iso_duration(value.nanoseconds, 9).replace("PT", "")
+    return f"P{value.months}M{value.days}DT{seconds}"
+
+
 def json_string(string: str) -> str:
     """Return a string as JSON."""
     return msgspec.json.encode(string).decode()
@@ -81,6 +97,8 @@ def json_string(string: str) -> str:
 
 def json_values(array: Any) -> Any:
     """Format values as JSON. Nulls stay null."""
+    if isinstance(array.type, pa.JsonType):
+        return decoded(array)
     kind = (array := decoded(array)).type
     if pa.types.is_struct(kind):
         parts = []

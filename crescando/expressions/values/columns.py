@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from itertools import pairwise
@@ -290,12 +291,22 @@ def _microseconds(values: NDArray[Any], definition: ColumnDef, valid: Mask | Non
             bounds = np.array([TIMESTAMP_MIN, TIMESTAMP_MAX], "datetime64[us]").astype(values.dtype)
             low, high = bounds.astype(np.int64).tolist()
             _check_years(values.astype(np.int64), low, high, valid, values, definition)
+        else:
+            # Converting back to compare would overflow for the earliest values, such as pd.Timestamp.min.
+            lost = values.view(f"{values.dtype.byteorder}i8") % _ticks_per_microsecond(values.dtype) != 0
+            problem = "is finer than a microsecond; round to microseconds"
+            _reject_rows(lost, valid, values, definition, problem)
         exact = values.astype("datetime64[us]")
-        lost = exact.astype(values.dtype) != values
-        _reject_rows(lost, valid, values, definition, "is finer than a microsecond; round to microseconds")
     numbers = exact.astype(np.int64)
     _check_years(numbers, TIMESTAMP_MIN, TIMESTAMP_MAX, valid, values, definition)
     return numbers
+
+
+def _ticks_per_microsecond(dtype: np.dtype[Any]) -> int:
+    """Return the least number of a fine unit's ticks that are whole microseconds."""
+    unit, count = np.datetime_data(dtype)
+    per_microsecond = {"ns": 10**3, "ps": 10**6, "fs": 10**9, "as": 10**12}[unit]
+    return per_microsecond // math.gcd(per_microsecond, count)
 
 
 def _check_years(
