@@ -86,6 +86,13 @@ SOURCE_FUNCTIONS = "source functions"
 SOURCE_OBJECTS, SOURCE_CAVEATS = "source objects", "source caveats"
 """Among the `options` of a mirror's entry, and of its views; see `source_objects`."""
 
+ROW_SECURITY, SECURED, OWNER_RESTRICTED = "row security", "enabled", "restricts owner"
+"""Among the `options` of a table or view that its source's policies affect, with one of two values.
+
+A `SECURED` relation needs a grant of its own. An `OWNER_RESTRICTED` view would show every reader the rows
+that the source hides from its owner, so it is refused.
+"""
+
 INVOKER = "security_invoker", "true"
 """Among the `options` of a view whose tables are read with the privileges of the current role."""
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 
 from crescando.catalog.names import SOURCE_FUNCTIONS
 from crescando.schema import TableSchema
@@ -40,10 +40,12 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
         Whether the source stores the body as a tree, whose names it has resolved.
     is_procedural : bool
         Whether the query is that of a ``RETURN`` in PL/pgSQL.
-    warnings : tuple of str
-        Those of each call, for what a parsed body or a default uses.
+    differences : tuple of str
+        The causes for which each call is refused, because of what a parsed body or a default uses.
     ignored_settings : tuple of str
         The names in its other SET clauses, which matter only to a body that reads their values.
+    callers : tuple of str or None
+        The names of the roles that have ``EXECUTE`` on the source, unless ``PUBLIC`` has.
     """
 
     schema: str
@@ -59,8 +61,10 @@ class SourceFunction(Struct, frozen=True, omit_defaults=True):
     problem: str = ""
     is_parsed: bool = False
     is_procedural: bool = False
-    warnings: tuple[str, ...] = ()
+    differences: tuple[str, ...] = field(default=(), name="warnings")
     ignored_settings: tuple[str, ...] = ()
+    oid: int = 0
+    callers: tuple[str, ...] | None = None
 
     @property
     def settings(self) -> tuple[str, ...]:

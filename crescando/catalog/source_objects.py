@@ -5,15 +5,16 @@ The names of types are in PostgreSQL's dialect, and qualified unless they are bu
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Literal
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 
-from crescando.catalog.names import SOURCE_CAVEATS, SOURCE_OBJECTS
+from crescando.catalog.names import DATABASE, ROW_SECURITY, SECURED, SOURCE_CAVEATS, SOURCE_OBJECTS
 from crescando.catalog.source_functions import SourceFunction
-from crescando.catalog.sources import with_option
+from crescando.catalog.sources import mirror_entries
 from crescando.schema import TableSchema
 
 NameKind = Literal["relation", "type", "collation"]
@@ -56,8 +57,10 @@ class SourceObjects(Struct, frozen=True, omit_defaults=True):
         Each enum with the number of its labels. The store's type can also have former ones.
     unpublished_columns : dict
         By followed table, the columns that the store does not receive.
+    unset_settings : tuple of str
+        The custom settings that views or functions read, and that the source's server is known to lack.
     secured_tables : tuple of str
-        Those with row-level security.
+        Those with row-level security, in a store that 0.8.0 has written. Later ones have `ROW_SECURITY`.
     """
 
     schemas: tuple[str, ...] = ()
@@ -71,6 +74,7 @@ class SourceObjects(Struct, frozen=True, omit_defaults=True):
     collated_domains: tuple[tuple[str, str], ...] = ()
     enum_sizes: tuple[tuple[str, int], ...] = ()
     unpublished_columns: dict[str, tuple[str, ...]] = {}
+    unset_settings: tuple[str, ...] = ()
     secured_tables: tuple[str, ...] = ()
 
     def schemas_with(self, kind: NameKind, name: str) -> tuple[str, ...]:
@@ -92,24 +96,43 @@ def _decoded(encoded: str) -> SourceObjects:
     return msgspec.json.decode(encoded, type=SourceObjects)
 
 
-class Caveats(Struct, omit_defaults=True):
-    """Why a result can differ from the source's: warnings, and the settings on which it depends."""
+def secured_names(catalog: Mapping[str, TableSchema]) -> set[str]:
+    """Return the names of the relations that have row-level security on their source."""
+    marked = {name for name, each in catalog.items() if (ROW_SECURITY, SECURED) in each.options}
+    return marked.union(*(objects_of(each).secured_tables for each in mirror_entries(catalog, DATABASE)))
 
-    warnings: set[str] = set()
+
+class Caveats(Struct, omit_defaults=True):
+    """What decides whether a query may run, and has the result that it would have on the source.
+
+    Attributes
+    ----------
+    differences : set of str
+        The causes for which it is refused; see `source_refusals`.
+    settings : set of str
+        The settings on which it depends.
+    collations : set of str or None
+        The collations on which it depends, if they are known.
+    functions : set of int
+        The OIDs of the source's functions that it calls.
+    without_children : set of int
+        The stable ids of the tables whose child tables or missing partitions it does not read.
+    """
+
+    differences: set[str] = field(default_factory=set, name="warnings")
     settings: set[str] = set()
+    collations: set[str] | None = None
+    functions: set[int] = set()
+    without_children: set[int] = set()
 
     @staticmethod
     def of(view: TableSchema) -> Caveats:
-        """Return those that a view passes on to its readers."""
+        """Return those of a view's own query, without those of the views that it reads."""
         return msgspec.json.decode(dict(view.options).get(SOURCE_CAVEATS, "{}"), type=Caveats)
 
-    def added_to(self, view: TableSchema) -> TableSchema:
-        """Return a view that also has these caveats."""
-        if not (self.warnings or self.settings):
-            return view
-        old = Caveats.of(view)
-        new = Caveats(old.warnings | self.warnings, old.settings | self.settings)
-        return with_option(view, SOURCE_CAVEATS, msgspec.json.encode(new, order="deterministic").decode())
+    def encode(self) -> str:
+        """Return the value of the option `SOURCE_CAVEATS`."""
+        return msgspec.json.encode(self, order="deterministic").decode()
 
 
 _FIXES = {
@@ -119,7 +142,7 @@ _FIXES = {
 }
 
 
-def replacement_warning(kind: str, name: object, symbol: str = "") -> str:
-    """Return the warning for a statement that uses a cast, an operator or an operator class of the source."""
+def replacement_cause(kind: str, name: object, symbol: str = "") -> str:
+    """Return why a statement may not use a cast, an operator or an operator class of the source."""
     fix = _FIXES[kind].format(symbol)
     return f"the source's {kind} {name} does not apply here, so the result can differ; {fix}"

@@ -105,18 +105,6 @@ class SessionDefaults(Struct, frozen=True, omit_defaults=True):
         """Return those among the settings of a source."""
         return msgspec.json.decode(settings.get(DEFAULTS_SETTING, "{}"), type=SessionDefaults)
 
-    def doubt_about(self, name: str) -> str:
-        """Return a warning if the source may have a setting that a session lacks."""
-        if name in self.values:
-            return f'the source has set "{name}" since this session began; connect again'
-        is_of_role = any(name in each for each in self.of_roles.values())
-        is_absent = self.is_complete and "." in name and name not in self.unread and not is_of_role
-        if is_absent or not self.values:
-            return ""
-        return (
-            f'the parameter "{name:.200}" is not set here, but may be on the source; set it for this session'
-        )
-
 
 def database_named(catalog: Mapping[str, TableSchema], name: str) -> str:
     """Return the database for a name. That of a source means the followed tables, unless it is taken."""
@@ -168,7 +156,7 @@ def is_generated_view(entry: TableSchema) -> bool:
 class Gap(NamedTuple):
     """Why an entry's answers lack rows, as a predicate of its name, and the Unix time since when.
 
-    The time is 0 if they always will, which is no lag.
+    The time is 0 if they always will. That is no lag, so the entry is refused; see `source_refusals`.
     """
 
     reason: str
@@ -182,14 +170,14 @@ def gap_of(entry: TableSchema) -> Gap | None:
 
 
 def gap_warnings(catalog: Mapping[str, TableSchema], entries: Iterable[TableSchema]) -> tuple[str, ...]:
-    """Return a warning for each stall or gap of some entries, and of those that their queries read."""
+    """Return a warning for each of some entries, and of those that they read, that is behind its source."""
     read = {each.name: each for each in entries}
     read |= {name: catalog[name] for name in sources_of(catalog, read.values())}
     warnings = []
     for name, entry in read.items():
         if entry.stalled_at:
             warnings.append(f'{entry.kind} "{name}" is behind its source')
-        elif gap := gap_of(entry):
+        elif (gap := gap_of(entry)) and gap.since:
             warnings.append(f'{entry.kind} "{name}" {gap.reason}')
     return tuple(warnings)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.catalog.source_refusals import require_faithful
 from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import with_warnings
 from crescando.client.execution.backend import OperationFuture
@@ -102,6 +103,8 @@ class _Origin(msgspec.Struct, frozen=True):
 def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origin:
     from crescando.expressions.plugin_calls import with_resolved_plugins
 
+    if schema.options:
+        require_faithful({}, schema)
     functions = plugins.definitions()
     statement = functions.run(build, schema)
     if plugins.EVER_DEFINED:

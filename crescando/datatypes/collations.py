@@ -117,9 +117,10 @@ def doubt_about(name: str) -> str | None:
     shown = name.removeprefix(APPROXIMATE)
     if collation_named(name) is None:
         needed = "ICU's library" if shown.startswith("icu") else "that locale"
-        return f'the collation "{shown}" is unavailable, so strings sort by code point; install {needed}'
+        return f'the collation "{shown}" is unavailable; install {needed}, or write COLLATE "C"'
     if name != shown:
-        return f'the collation "{shown}" has other rules here than on the source; install the same version'
+        problem = f'the collation "{shown}" has other rules here than on the source'
+        return f'{problem}; install the same version, or write COLLATE "C"'
     return None
 
 

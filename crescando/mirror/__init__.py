@@ -6,7 +6,7 @@ its `state`. What is new, or too large for one commit, goes to hidden `copies` f
 """
 
 from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
-from crescando.mirror.comparison import PinnedMirror
+from crescando.mirror.comparison import PinnedMirror, row_counts
 from crescando.mirror.copies import HiddenCopy
 from crescando.mirror.entries import ArrivingView, Described, define_view
 from crescando.mirror.sink import Mirror
@@ -28,4 +28,5 @@ __all__ = [
     "is_copying",
     "mirror_times",
     "mirrors",
+    "row_counts",
 ]

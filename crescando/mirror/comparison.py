@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
 from crescando.catalog.names import MIRROR_ENTRY
+from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import table_of
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.statement.shape import Apply, Kind, Parameter, Projection
@@ -29,6 +31,14 @@ class Difference(NamedTuple):
 
     n_missing: int
     n_extra: int
+
+
+def row_counts(store: Session, tables: Collection[str]) -> dict[str, int]:
+    """Return the numbers of stored rows, even of tables whose queries are refused."""
+    if not tables:
+        return {}
+    with SchemaChange(store._dispatcher, None, "the count of rows").pin(list(tables)) as pinned:
+        return {name: n_rows for name, (n_rows, _) in pinned.sizes().items()}
 
 
 class PinnedMirror:

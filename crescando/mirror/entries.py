@@ -18,6 +18,8 @@ from crescando.catalog.names import (
     FORMER_SOURCES,
     INVOKER,
     READ_AS_OWNER,
+    ROW_SECURITY,
+    SECURED,
     SOURCE_CAVEATS,
     SOURCE_DESCRIPTION,
     SOURCE_FUNCTIONS,
@@ -29,7 +31,7 @@ from crescando.catalog.names import (
 )
 from crescando.catalog.source_functions import SourceFunction, encode_functions
 from crescando.catalog.source_objects import SourceObjects
-from crescando.catalog.sources import Gap, gap_of, with_gap
+from crescando.catalog.sources import Gap, gap_of, with_gap, with_option
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
@@ -92,6 +94,8 @@ class ArrivingView(NamedTuple):
         They replace those that the query gives to some columns.
     description : str
         The first value of its option `SOURCE_DESCRIPTION`, if it needs one.
+    row_security : str or None
+        The value of its option `ROW_SECURITY`.
     """
 
     name: str
@@ -104,6 +108,7 @@ class ArrivingView(NamedTuple):
     collations: Mapping[str, str]
     description: str = ""
     gap: Gap | None = None
+    row_security: str | None = None
 
     def entry(self, mirror: str) -> TableSchema:
         """Return its catalog entry in a mirror."""
@@ -118,7 +123,7 @@ class ArrivingView(NamedTuple):
         columns = tuple(replace(x, collation=self.collations.get(x.name, x.collation)) for x in view.columns)
         invoker = [INVOKER] if self.is_invoker else []
         entry = replace(view, name=self.name, columns=columns, options=(*options.items(), *invoker))
-        return with_gap(entry, self.gap)
+        return with_gap(with_option(entry, ROW_SECURITY, self.row_security), self.gap)
 
 
 _Item = TypeVar("_Item", ArrivingView, Described)
@@ -173,6 +178,8 @@ class Entries:
     def _adoption(self, view: ArrivingView, catalog: Catalog) -> Change:
         new = view.entry(self._name)
         if (old := catalog.get(view.name)) is None:
+            if view.row_security == SECURED:  # Default privileges are no grant on this relation.
+                new = with_acl(new, OWN, None)
             return Change(added=[_without_wider_grants(new, catalog)])
         if (SOURCE_VIEW, self._name) not in old.options:
             raise RefusedError(Refused.TABLE_EXISTS(table=view.name))
@@ -235,8 +242,19 @@ class Entries:
         self.commit(change_of)
 
     def set_gap(self, name: str, gap: Gap | None) -> None:
-        """Have statements on a table or view warn that it lacks rows, or end that."""
+        """Have statements on a table or view report that it lacks rows, or end that."""
         self.commit(lambda catalog: Change([with_gap(table_of(catalog, name), gap)]))
+
+    def set_row_security(self, marks: Mapping[str, str | None]) -> None:
+        """Set or remove the option `ROW_SECURITY` of those of some tables and views that exist."""
+
+        def change_of(catalog: Catalog) -> Change:
+            found = [(catalog[name], mark) for name, mark in marks.items() if name in catalog]
+            outdated = [(x, mark) for x, mark in found if dict(x.options).get(ROW_SECURITY) != mark]
+            return Change([with_option(x, ROW_SECURITY, mark) for x, mark in outdated])
+
+        if change_of(self._link.backend.catalog()).changed:
+            self.commit(change_of)
 
     def reunite_views(self) -> dict[str, list[str]]:
         """Have local views return to the former names that other entries of this mirror have taken.

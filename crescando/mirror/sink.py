@@ -15,13 +15,15 @@ from typing import Any, Self
 
 from msgspec.structs import replace
 
-from crescando.catalog.access import with_initial_access
+from crescando.catalog.access import OWN, with_acl, with_initial_access
 from crescando.catalog.names import (
     COLLATION,
     EXTENDED_KEY,
     FOLLOWED,
     GAP,
     RESTORED,
+    ROW_SECURITY,
+    SECURED,
     SOURCE_DESCRIPTION,
     SOURCE_VERSION,
     SOURCE_VIEW,
@@ -358,7 +360,9 @@ class Mirror:
         new, old = self.tables[table], self._existing(catalog, table)
         options = ((FOLLOWED, self._name), *(each for each in new.options if each[0] in _KEPT_OPTIONS))
         options += tuple(
-            each for each in (old.options if old else ()) if each[0] in (SOURCE_DESCRIPTION, GAP)
+            each
+            for each in (old.options if old else ())
+            if each[0] in (SOURCE_DESCRIPTION, GAP, ROW_SECURITY)
         )
         if old and table in self._copies and (gap := gap_of(old)) and gap.since:  # The copy ends that lag.
             options = tuple(each for each in options if each[0] != GAP)
@@ -372,6 +376,9 @@ class Mirror:
                 return replace(old, options=(*options, (STALLED, str(self.position))))
             return replace(old, columns=old.columns + new.columns[len(old.columns) :], options=options)
         new = with_initial_access(located(new, catalog), catalog)
+        if (ROW_SECURITY, SECURED) in new.options and not copy.is_fork:
+            options = tuple({**dict(options), ROW_SECURITY: SECURED}.items())
+            new = with_acl(new, OWN, None)  # Default privileges are no grant on this table.
         granted = self._existing(catalog, copy.predecessor) or new
         if old is None or old.view or new.view:
             return replace(

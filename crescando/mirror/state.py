@@ -17,11 +17,14 @@ from crescando.catalog.names import (
     FOLLOWED,
     INVOKER,
     MIRROR_ENTRY,
+    ROW_SECURITY,
+    SECURED,
     SOURCE_FUNCTIONS,
     SOURCE_OBJECTS,
     SOURCE_VIEW,
     SUSPENDED,
 )
+from crescando.catalog.source_objects import secured_names
 from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
@@ -199,9 +202,12 @@ def mirror_times(store: Session) -> dict[str, float]:
     return found
 
 
-def _as_ordinary(table: TableSchema) -> TableSchema:
-    options = tuple(each for each in table.options if each == INVOKER or each[0] == CALLED_PLUGINS)
-    return replace(table.keyed_by(table.unique_key), options=options)
+def _as_ordinary(table: TableSchema, *, is_secured: bool) -> TableSchema:
+    """Return a table or view without its ties to a mirror. Its rows stay protected from the same roles."""
+    kept = {x: y for x, y in table.options if (x, y) == INVOKER or x in (CALLED_PLUGINS, ROW_SECURITY)}
+    if is_secured:
+        kept[ROW_SECURITY] = SECURED
+    return replace(table.keyed_by(table.unique_key), options=tuple(kept.items()))
 
 
 def end_mirror(store: Session, name: str) -> None:
@@ -219,7 +225,8 @@ def end_mirror(store: Session, name: str) -> None:
             dropped = [
                 x for x in tables if is_generated_view(x) and not dependent_views(catalog.values(), x.name)
             ]
-            kept = {x.name: _as_ordinary(x) for x in tables if x not in dropped}
+            secured = secured_names(catalog)
+            kept = {x.name: _as_ordinary(x, is_secured=x.name in secured) for x in tables if x not in dropped}
             rewritten = [x for x in tables if x.unique_key != x.declared_key]
             copies = create_copies(link, [kept[x.name] for x in rewritten])
             try:

@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 import msgspec
 
-from crescando.catalog.sources import gap_warnings
+from crescando.catalog.names import DATABASE
+from crescando.catalog.source_refusals import require_faithful
+from crescando.catalog.sources import gap_warnings, mirror_entries
 from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
@@ -48,6 +50,7 @@ from crescando.errors import (
     RefusedError,
     StatementError,
     TableChangedError,
+    UnknownTableError,
 )
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
@@ -55,7 +58,7 @@ from crescando.expressions.parameters import by_key
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
-from crescando.query.bind.translate import UNKNOWN_SCHEMA
+from crescando.query.bind.translate import UNKNOWN_SCHEMA, named_table
 from crescando.query.cut import plan_select
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
 from crescando.query.execute.first_page import FirstPageHandle
@@ -113,8 +116,19 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     return plugins.definitions().run(_plan_by_kind, context)
 
 
+def _require_faithful_inputs(context: PlanContext) -> None:
+    """Refuse a write that would store rows of a followed table which differs from its source."""
+    parsed, catalog = context.parsed, context.catalog
+    for node in parsed.tree.walk() if mirror_entries(catalog, DATABASE) else ():
+        if node.key == "table" and node.this.key == "identifier":
+            with suppress(UnknownTableError):  # It is a WITH query or a new table, or the planner reports it.
+                require_faithful(catalog, named_table(parsed, node, catalog))
+
+
 def _plan_by_kind(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
+    if not context.is_postgres and tree.key in (*WRITES, "create table"):
+        _require_faithful_inputs(context)
     if tree.key in DEFINITIONS:
         from crescando.query.ddl.statements import plan_ddl
 
@@ -131,9 +145,11 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
     plan = (
         LockingQuery(context, query) if binder.has_locks else plan_select(context, query, is_statement=True)
     )
-    # In PostgreSQL's dialect, the translation has the warnings.
+    # In PostgreSQL's dialect, the translation has the checks and the warnings.
     if not binder.may_have_gaps or context.is_postgres or context.parsed.is_explain:
         return plan
+    for each in binder.may_have_gaps:
+        require_faithful(context.catalog, each)
     warnings = gap_warnings(context.catalog, binder.may_have_gaps)
     from crescando.query.execute.warned import WarnedQuery
 

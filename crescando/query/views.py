@@ -15,6 +15,8 @@ from crescando.catalog.names import (
     CALLED_PLUGINS,
     FORMER_SOURCES,
     GAP,
+    ROW_SECURITY,
+    SOURCE_CAVEATS,
     SOURCE_KEY,
     SOURCE_VERSION,
     SOURCE_VIEW,
@@ -64,6 +66,7 @@ def create_view(
     may_replace: bool = False,
     may_exist: bool = False,
     originals: tuple[Original, ...] = (),
+    options: tuple[tuple[str, str], ...] = (),
 ) -> None:
     """Create or replace a view of `parsed`, whose string is `query`; `columns` rename its first outputs."""
     from crescando.client.alteration.attempts import SchemaChange
@@ -87,7 +90,7 @@ def create_view(
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
-        view = replace(view, originals=originals)
+        view = replace(view, originals=originals, options=(*view.options, *options))
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(each for each in sources if old is not None or each.fence is None)
         if old is not None:
@@ -125,9 +128,11 @@ def define_view(
     columns: Sequence[ViewColumn],
     query: str,
     originals: tuple[Original, ...],
+    options: tuple[tuple[str, str], ...],
 ) -> TableSchema:
     """Return the entry that `create_view` would add for a new name, without adding it."""
-    view = replace(_defined(context, name, columns, query), originals=originals)
+    view = _defined(context, name, columns, query)
+    view = replace(view, originals=originals, options=(*view.options, *options))
     return with_initial_access(located(view, context.catalog), context.catalog, CLOCK.get().path.role)
 
 
@@ -263,7 +268,11 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
         columns = view.columns  # Another type needs a new id, and ids must ascend.
     # A view that has arrived from a source becomes a local one, which its follower leaves alone.
     of_source = SOURCE_VIEW, SOURCE_VERSION, SOURCE_KEY, SUSPENDED, GAP, FORMER_SOURCES
-    options = tuple(each for each in old.options if each[0] not in (*of_source, CALLED_PLUGINS))
+    options = tuple(
+        each
+        for each in old.options
+        if each[0] not in (*of_source, CALLED_PLUGINS, SOURCE_CAVEATS, ROW_SECURITY)
+    )
     return replace(
         old,
         options=(*options, *view.options),

@@ -45,8 +45,10 @@ def view_of(context: PlanContext) -> TableSchema:
     """Return the entry for a bound CREATE VIEW, without creating it."""
     node = context.parsed.tree
     context = replace(context, parsed=replace(context.parsed, tree=node.expression.copy()))
-    originals = node.args.get("originals", ())
-    return views.define_view(context, name_of(node.this).name, _view_columns(node), node.value, originals)
+    originals, options = node.args.get("originals", ()), node.args.get("view_options", ())
+    return views.define_view(
+        context, name_of(node.this).name, _view_columns(node), node.value, originals, options
+    )
 
 
 def _create_view(run: StatementRun, parsed: Parsed) -> None:
@@ -60,6 +62,7 @@ def _create_view(run: StatementRun, parsed: Parsed) -> None:
         may_replace=bool(node.args["modifier"]),
         may_exist=node.args["may_exist"],
         originals=node.args.get("originals", ()),
+        options=node.args.get("view_options", ()),
     )
 
 

@@ -1,7 +1,7 @@
-"""A query whose every result has warnings, because its followed tables differ from their source.
+"""A query whose every result has warnings, because its followed tables are behind their source.
 
-A *followed table* is a copy of a table in PostgreSQL, the *source*. If the copy of ``orders`` is incomplete,
-for example, ``SELECT count(*) FROM orders`` succeeds, but its result must report that rows are missing.
+A *followed table* is a copy of a table in PostgreSQL, the *source*. If ``orders`` is left behind, for
+example, ``SELECT count(*) FROM orders`` succeeds, but its result must report that it is old.
 """
 
 from __future__ import annotations

@@ -240,8 +240,7 @@ class PostgresExecutor:
 
         def define(catalog: Catalog) -> TableSchema:
             translated = self._dialect.translate(text, (), catalog)
-            view = view_of(PlanContext(run.dispatcher.home, parsed_from(translated.source), catalog))
-            return translated.caveats.added_to(view) if translated.caveats else view
+            return view_of(PlanContext(run.dispatcher.home, parsed_from(translated.source), catalog))
 
         view: TableSchema = self._clock(text).run(self._translating, run, define)
         return view

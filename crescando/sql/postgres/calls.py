@@ -318,7 +318,7 @@ class CallBinder(SourceCalls, ABC):
         if self.source:
             self.source.keys([value])
         key = values.keyed(value, is_ordered=True)
-        if value.meaning:
+        if value.meaning and value.meaning.source_type != meanings.MONEY:
             self.collations_used.add(value.meaning.collation)
         if key is not value and value.node.key == "literal" and type(value.node.value) is int:
             raise unsupported(f"sorting of a set operation by {value.type}", "Sort it in an outer query.")

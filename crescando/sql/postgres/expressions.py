@@ -151,7 +151,7 @@ class ScalarBinder(ABC):
 
     def _with_meaning(self, value: Value, node: Node, operands: Sequence[Value]) -> Value:
         if meanings.depends_on_collation(node):
-            if used := meanings.common(operands):
+            if (used := meanings.common(operands)) and used.source_type != meanings.MONEY:
                 self.collations_used.add(used.collation)
             rows = [each for each in operands if each.type == RECORD]
             self.collations_used |= meanings.collations_needed(rows, is_ordered=True)
@@ -177,7 +177,7 @@ class ScalarBinder(ABC):
             schema = self.names.first_listed(self.names.source_schemas("collation", name))
             if schema not in ("", *SYSTEM_SCHEMAS):
                 problem = f'the source\'s collation {schema}."{name}" does not apply here'
-                self.source.warn(problem, "put pg_catalog first in the search path")
+                self.source.differs(problem, "put pg_catalog first in the search path")
         collation = self.collation if name == "default" else ASCII
         return replace(value, meaning=value.meaning._replace(collation=collation, strength=Strength.CLAUSE))
 

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.catalog.source_functions import BUILT_IN_SCHEMA
+from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.datatypes.formats import PLAIN, Formats, formats_of
@@ -52,11 +53,17 @@ def with_current_types(relation: TableSchema, schemas: Mapping[str, TableSchema]
     return relation if columns == relation.columns else replace(relation, columns=columns)
 
 
-def collations_below(view: TableSchema, schemas: Mapping[str, TableSchema]) -> set[str]:
-    """Return the collations of the columns that a view reads, directly or through other views."""
-    readers = [view, *(schemas[name] for name in sources_of(schemas, [view]))]
-    sources = [each for reader in readers for each in reader.view_sources if each.table in schemas]
-    return {x.collation for each in sources for x in schemas[each.table].columns if x.name in each.columns}
+def collations_used_by(view: TableSchema, schemas: Mapping[str, TableSchema]) -> set[str]:
+    """Return the collations on which a view depends, directly or through other views."""
+    found = set[str]()
+    for reader in (view, *(schemas[name] for name in sources_of(schemas, [view]))):
+        if (recorded := Caveats.of(reader).collations) is not None:
+            found |= recorded
+        elif reader.view:  # Without a record, its query may sort or compare whatever it reads.
+            found.add(collation_of(reader, schemas))
+            for source in (each for each in reader.view_sources if each.table in schemas):
+                found |= {x.collation for x in schemas[source.table].columns if x.name in source.columns}
+    return found
 
 
 def default_collation(statement: Node, schemas: Mapping[str, TableSchema], *, is_query: bool) -> str:

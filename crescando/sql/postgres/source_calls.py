@@ -105,7 +105,7 @@ class SourceCalls(ScalarBinder, ABC):
             raise PostgresError("42725", message, hint="Add a cast.")
         if not own or len(matches) > 1:
             for rival in own:
-                source.warn(f"the source may call its function {rival.function}", "cast the arguments")
+                source.differs(f"the source may call its function {rival.function}", "cast the arguments")
             del self._operands[n_operands:]
             self._charge(self.size - size)  # The arguments will be bound again.
             return None

@@ -1,6 +1,6 @@
 """Finds where a statement would use something on its source that the store lacks.
 
-Each finding is a warning, since the source's object may well compute what the built-in one does.
+A statement with such a *difference* is refused. A view of the source records it, and its readers are refused.
 """
 
 from __future__ import annotations
@@ -11,9 +11,10 @@ from functools import cached_property, lru_cache
 
 from msgspec.structs import replace
 
-from crescando.catalog.names import GENERATED_VIEW, INVOKER, SOURCE_VIEW
+from crescando.catalog.names import GENERATED_VIEW, SOURCE_VIEW
 from crescando.catalog.source_functions import SourceFunction
-from crescando.catalog.source_objects import Caveats, objects_of, replacement_warning
+from crescando.catalog.source_objects import Caveats, objects_of, replacement_cause
+from crescando.catalog.source_refusals import refusal, require_faithful, require_unset
 from crescando.catalog.sources import READERS_ZONE, SessionDefaults, source_settings, unmarked
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
@@ -29,7 +30,7 @@ from crescando.sql.postgres.source_domains import UNTRACKED, derived_domain
 from crescando.sql.postgres.source_overloads import POLYMORPHIC, best_overloads
 from crescando.sql.postgres.source_settings import (
     COUNTING_CHARACTERS,
-    setting_warning,
+    setting_cause,
     settings_of_syntax,
     settings_used,
     types_within,
@@ -83,19 +84,33 @@ class SourceChecks:
         self.negated: set[Node] = set()
         self.setters: dict[str, SourceFunction] = {}
         self.caveats = Caveats()
+        self._reads: list[tuple[TableSchema, bool]] = []
+        """Each table or view that it names, and whether with ONLY."""
 
-    def warnings(self) -> list[str]:
-        """Return the warnings for the session."""
+    def differences(self) -> list[str]:
+        """Return why the result can differ from the source's in this session."""
         ignored = set(self._path.ignored)
         if "search_path" in self.caveats.settings:
             has_own_schema = any(self._path.user in each.schemas for each in self.objects)
             if has_own_schema or self._default_path != self._path:
                 ignored.add("search_path")
-        return sorted({*self.caveats.warnings, *map(setting_warning, ignored & self.caveats.settings)})
+        return sorted({*self.caveats.differences, *map(setting_cause, ignored & self.caveats.settings)})
 
-    def warn(self, problem: str, fix: str) -> None:
-        """Add a warning."""
-        self.caveats.warnings.add(f"{problem}, so the result can differ; {fix}")
+    def differs(self, problem: str, fix: str) -> None:
+        """Add a difference."""
+        self.caveats.differences.add(f"{problem}, so the result can differ; {fix}")
+
+    def finish(self) -> None:
+        """Complete the `caveats`, and refuse a statement whose result can differ."""
+        only, whole = set[int](), set[int]()
+        for relation, is_only in self._reads:
+            table = self._schemas[relation.name.removesuffix(GENERATED_VIEW)]
+            (only if is_only else whole).add(table.stable_id)
+            if not self.is_view:
+                require_faithful(self._schemas, relation, is_only=is_only)
+        self.caveats.without_children = only - whole
+        if not self.is_view and (causes := self.differences()):
+            raise refusal(causes[0])
 
     # The SET clauses of functions
 
@@ -118,7 +133,7 @@ class SourceChecks:
         """Check a part of a function's body that has the session's values of some settings."""
         for name in self.setters.keys() & settings:
             problem = f"the SET {name} of {self.setters[name]} does not apply to {reader} here"
-            self.warn(problem, "run this statement on the source")
+            self.differs(problem, "run this statement on the source")
 
     def _view_in_function(self, view: TableSchema) -> None:
         """A view was bound without the SET clauses of the functions that read it."""
@@ -171,11 +186,11 @@ class SourceChecks:
         keys = {(schema, target.this) for schema in schemas}
         for each in self.objects:
             if keys.intersection(each.collated_domains):
-                self.warn(
+                self.differs(
                     f"a cast to the domain {target.this} lacks its collation here", "cast to its base type"
                 )
             if keys.intersection(each.checked_domains) and not self.is_resolved:
-                self.warn(
+                self.differs(
                     f"a cast to the domain {target.this} skips its checks here", "cast to its base type"
                 )
         for name in self._domains:
@@ -204,7 +219,7 @@ class SourceChecks:
             return True
         # The same client may have another path on the source, so a silent change could be wrong too.
         problem = "with this search_path, the source would compare citext as text"
-        self.warn(problem, f'add the schema "{schemas[0]}" to the path, or cast the value to text')
+        self.differs(problem, f'add the schema "{schemas[0]}" to the path, or cast the value to text')
         return False
 
     def checked(self, node: Node, operands: Sequence[Value], value: Value) -> Value:
@@ -238,15 +253,18 @@ class SourceChecks:
     def _labels(self, kind: Type) -> None:
         for name, size in (pair for each in self.objects for pair in each.enum_sizes):
             if kind.enum and len(kind.enum.labels) != size and self._type_named(name).enum == kind.enum:
-                self.warn(f"the enum {name} has other labels here than on the source", "list them instead")
+                self.differs(f"the enum {name} has other labels here than on the source", "list them instead")
 
     def call(self, function: SourceFunction) -> None:
         """Check the call of a source's function."""
-        self.caveats.warnings.update(f"in {function}, {each}" for each in function.warnings)
+        self.caveats.functions.add(function.oid)
+        self.caveats.differences.update(f"in {function}, {each}" for each in function.differences)
         results = {each.type_name.replace('"', "") for each in function.outputs}
         for schema, name in (pair for each in self.objects for pair in each.collated_domains):
             if f"{schema}.{name}" in results:
-                self.warn(f"{function} lacks the collation of the domain {name} here", "return its base type")
+                self.differs(
+                    f"{function} lacks the collation of the domain {name} here", "return its base type"
+                )
 
     def _casts_within(self, name: str, operands: Sequence[Value], result: Value) -> None:
         """Check the casts that built-in functions look up when they run."""
@@ -256,14 +274,14 @@ class SourceChecks:
         elif "json" in name and result.type.name in ("json", "jsonb"):
             for cast in self._casts:
                 if cast.target == "json" and "." in cast.source and self._contains(operands, cast.source):
-                    self.caveats.warnings.add(replacement_warning("cast", cast))
+                    self.caveats.differences.add(replacement_cause("cast", cast))
 
     def cast(self, value: Value, result: Value | None, contexts: str = "eai") -> None:
         """Check a conversion. Without a `result`, it can be one to any type."""
         for each in self._casts:
             is_from = each.context in contexts and self._has_type(value, each.source)
             if is_from and (result is None or self._has_type(result, each.target)):
-                self.caveats.warnings.add(replacement_warning("cast", each))
+                self.caveats.differences.add(replacement_cause("cast", each))
         if result and result.type.is_array and value.type.element != UNKNOWN:
             self.cast(Value.of(value.type.element), Value.of(result.type.element), contexts)
 
@@ -271,7 +289,7 @@ class SourceChecks:
         """Check values that are sorted, grouped or compared by the default operator class of their type."""
         for each in self._classes:
             if self._contains(values, each.type_name):
-                self.caveats.warnings.add(replacement_warning("operator class", each.name))
+                self.caveats.differences.add(replacement_cause("operator class", each.name))
 
     def test(self, node: Node, symbol: str, left: Value, others: Sequence[Value]) -> list[Value]:
         """Like `operator`, for the one that IN, LIKE or one half of BETWEEN stands for."""
@@ -289,7 +307,7 @@ class SourceChecks:
         for objects in () if self.is_resolved or is_qualified else self.objects:
             if overloads := objects.operators.get(symbol):
                 for each in self._own_operators(overloads, operands):
-                    self.caveats.warnings.add(replacement_warning("operator", each, symbol))
+                    self.caveats.differences.add(replacement_cause("operator", each, symbol))
                 if all(each.type == RECORD for each in operands):
                     for fields in zip(*(each.items for each in operands), strict=False):
                         self.operator(symbol, *fields)
@@ -349,41 +367,29 @@ class SourceChecks:
                 return tuple(replace(each, domain=domains.get(each.name, "")) for each in columns)
         return columns
 
-    def relation(self, relation: TableSchema, statement: Node | None) -> None:
+    def relation(self, relation: TableSchema, statement: Node | None, *, is_only: bool) -> None:
         """Check a table or view that a statement reads."""
+        self._reads.append((relation, is_only))
         name = relation.name.removesuffix(GENERATED_VIEW)
         for objects in self.objects:
             missing = set(objects.unpublished_columns.get(name, ())).difference(relation.column_names)
             for column in _mentioned(missing, statement) if missing and statement else ():
-                self.warn(f'"{name}" lacks its column "{column}" here', "publish that, or qualify the name")
-        if self._path.role:
-            self._row_security(relation)
+                self.differs(
+                    f'"{name}" lacks its column "{column}" here', "publish that, or qualify the name"
+                )
         for view in self._views_within(relation):
             if self.setters:
                 self._view_in_function(view)
-            own = Caveats.of(view)
             if not self.is_view:  # The other view can change without this one.
-                self.caveats.warnings |= {f'in "{name}", {each}' for each in own.warnings}
-                self.caveats.settings |= own.settings
-
-    def _row_security(self, relation: TableSchema) -> None:
-        name = relation.name.removesuffix(GENERATED_VIEW)
-        if any(name in each.secured_tables for each in self.objects):
-            problem = f'the row-level security of "{name}" does not apply here'
-            self.warn(problem, "read it through a local view that filters its rows")
-        for each in relation.view_sources if INVOKER in relation.options else ():
-            if each.table in self._schemas:
-                self._row_security(self._schemas[each.table])
+                self.caveats.settings |= Caveats.of(view).settings
 
     def _views_within(self, relation: TableSchema) -> list[TableSchema]:
         below = (self._schemas[name] for name in sources_of(self._schemas, [relation]))
         return [each for each in (relation, *below) if each.view]
 
 
-def check_settings_read(
-    view: TableSchema, schemas: Mapping[str, TableSchema], *, can_expose: bool
-) -> Iterator[str]:
-    """Raise unless the session has the settings that a view reads. Yield warnings for the optional ones."""
+def check_settings_read(view: TableSchema, schemas: Mapping[str, TableSchema], *, can_expose: bool) -> None:
+    """Raise unless the session has the settings that a view reads, or the source lacks them too."""
     path = CLOCK.get().path
     for entry in (view, *(schemas[name] for name in sources_of(schemas, [view]))):
         for each in settings_read(entry.view) if entry.view else ():
@@ -394,8 +400,7 @@ def check_settings_read(
             if each.kind != "optional":
                 message = f'unrecognized configuration parameter "{each.name}"'
                 raise PostgresError("42704", message, hint=f'The view "{entry.name}" reads it. Set it first.')
-            if warning := SessionDefaults.of(source_settings(schemas, path.alias)).doubt_about(each.name):
-                yield warning
+            require_unset(schemas, path.alias, each.name)
 
 
 def _is_qualified(node: Node) -> bool:

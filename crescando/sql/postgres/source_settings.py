@@ -60,8 +60,8 @@ _USING_PATH = re.compile(
 )
 
 
-def setting_warning(name: str) -> str:
-    """Return the warning for a statement that depends on a setting which the store ignores."""
+def setting_cause(name: str) -> str:
+    """Return why a statement may not depend on a setting which the store ignores."""
     fix = _FIXES.get(name, "run this statement on the source")
     return f"the source would use another value of {name}, so the result can differ; {fix}"
 

@@ -237,11 +237,9 @@ class Sources(CallBinder, ABC):
             table = locales.with_current_types(table, self.schemas)
             columns = columns_of(table, self._source_collation(table), CLOCK.get().zone == READERS_ZONE)
             if table.view and not self._is_view_definition:
-                warnings = set(check_settings_read(table, self.schemas, can_expose=bool(self.system)))
-                if self.source:
-                    self.source.caveats.warnings |= warnings
+                check_settings_read(table, self.schemas, can_expose=bool(self.system))
             if self.source:
-                self.source.relation(table, self.body)
+                self.source.relation(table, self.body, is_only=bool(node.args.get("only")))
                 columns = self.source.with_domains(table, columns)
                 if self.frame and not name.schema and names.source_schemas("relation", name.local):
                     self.source.note_search_path()
@@ -295,8 +293,8 @@ class Sources(CallBinder, ABC):
     def _source_collation(self, relation: TableSchema) -> str:
         """Return the default collation of a followed table, or of those below a view."""
         found = locales.collation_of(relation, self.schemas)
-        if relation.view and found:  # Its query may sort or compare whatever it reads.
-            self.collations_used |= {found, *locales.collations_below(relation, self.schemas)}
+        if relation.view and found and not self._is_view_definition:
+            self.collations_used |= locales.collations_used_by(relation, self.schemas)
         self.collation = self.collation or found
         return found
 

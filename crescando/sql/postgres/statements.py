@@ -8,8 +8,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.catalog.names import SCHEMA_ENTRY
+from crescando.catalog.names import SCHEMA_ENTRY, SOURCE_CAVEATS
 from crescando.catalog.source_objects import Caveats
+from crescando.catalog.source_refusals import refusal
 from crescando.catalog.sources import READERS_ZONE, gap_warnings
 from crescando.datatypes.collations import doubt_about
 from crescando.engine.functions import plugins
@@ -90,15 +91,13 @@ class Translated:
     new_owner: str = ""
     """The role that OWNER TO or AUTHORIZATION names. Only the server applies it."""
     warnings: tuple[str, ...] = ()
-    """Why its result can differ from that on the source of its tables."""
+    """Which of its tables and views are behind their source."""
     mirrors: Sequence[TableSchema] = ()
     """The entries in which its names were looked up. Only their `options` matter."""
-    calls_source: bool = False
-    """Whether it contains a function of `mirrors`. It then needs a refresh, except in their own client."""
-    caveats: Caveats | None = None
-    """What a view of a source must record about its query."""
+    calls_source: Set[int] = frozenset()
+    """The OIDs of its functions of `mirrors`. With any, it needs a refresh, except in their own client."""
     watched: Sequence[TableSchema] = ()
-    """The entries on whose `options` it depends: the `mirrors`, and for `warnings` what its views read."""
+    """The entries on whose `options` it depends: the `mirrors`, and what its views read."""
     plugin_types: Mapping[str, str] = field(default_factory=dict)
     """By name, the signatures of the function plug-ins that it calls."""
     is_write: bool = field(init=False)
@@ -254,18 +253,18 @@ class Statement:
         except RecursionError:
             raise _too_deep() from None
         except PostgresError as error:
-            if binder.source and not error.sqlstate.startswith("22") and (causes := binder.source.warnings()):
+            if (
+                binder.source
+                and not error.sqlstate.startswith("22")
+                and (causes := binder.source.differences())
+            ):
                 error.hint = f"Note that {causes[0]}."
             raise
-        warnings = list(filter(None, map(doubt_about, sorted(binder.collations_used - {""}))))
-        if binder.source:
-            if not binder.source.is_view and any(each.is_float for each in types_within(outputs)):
-                binder.source.caveats.settings.add("extra_float_digits")
-            warnings += binder.source.warnings()
-        watched = binder.mirrors
+        _check_source(binder, tree, outputs)
+        watched, warnings = binder.mirrors, tuple[str, ...]()
         if binder.mirrors:
             named = [each for each in binder.used.values() if each]
-            warnings += gap_warnings(schemas, named)
+            warnings = gap_warnings(schemas, named)
             watched = [*watched, *(schemas[name] for name in sources_of(schemas, named))]
         is_explain, is_locking = self.kind == "explain", self.reader.locks
         if views := [each for each in binder.used.values() if each and each.view]:
@@ -310,11 +309,10 @@ class Statement:
             or binder.names.has_skipped_schema(),
             absent=absent,
             new_owner=self.reader.new_owner,
-            warnings=tuple(warnings),
+            warnings=warnings,
             mirrors=binder.mirrors,
             watched=watched,
-            caveats=binder.source.caveats if binder.source else None,
-            calls_source=bool(binder.source_calls),
+            calls_source=binder.source.caveats.functions if binder.source else frozenset(),
             plugin_types=binder.plugin_types,
         )
         return translated, None if self.kind == "ddl" else template
@@ -334,6 +332,21 @@ class Statement:
                 hint = "Create the view on the source, or write out the function's body."
                 raise unsupported("a function of the source in a local definition", hint)
         return self._body, []
+
+
+def _check_source(binder: StatementBinder, tree: Node, outputs: Sequence[Value]) -> None:
+    """Refuse a statement whose result can differ from the source's. Give a view its `Caveats`."""
+    source, collations = binder.source, binder.collations_used - {""}
+    if source:
+        if not source.is_view and any(each.is_float for each in types_within(outputs)):
+            source.caveats.settings.add("extra_float_digits")
+        source.finish()
+    if CLOCK.get().zone != READERS_ZONE:
+        for doubt in filter(None, map(doubt_about, sorted(collations))):
+            raise refusal(doubt, "55000")
+    if source and tree.key == "create view" and (source.is_view or binder.collation):
+        own = source.caveats if source.is_view else Caveats(without_children=source.caveats.without_children)
+        tree.args["view_options"] = ((SOURCE_CAVEATS, replace(own, collations=collations).encode()),)
 
 
 def check_syntax(text: str) -> str:

@@ -109,9 +109,8 @@ def test_column_lists_row_filters_and_generated_columns(pair, caplog):
         CREATE TABLE child () INHERITS (g); INSERT INTO child VALUES (7)""",
         "TABLE t (id, v) WHERE (id > 10), g",
     )
-    queries = {"t": "SELECT id, v FROM t WHERE id > 10", "g": "SELECT a FROM ONLY g"}
+    queries = {"t": "SELECT id, v FROM t WHERE id > 10", "ONLY g": "SELECT * FROM ONLY g"}
     pair.check(**queries)
-    assert ("column", "public.g.twice") in [each[:2] for each in pair.follower.status.omissions]
     assert "public.g lacks the rows of its child tables" in caplog.text
     assert pair.change("UPDATE t SET id = 14 - id WHERE id > 1; INSERT INTO g VALUES (2)", **queries) == 0
     pair.change("UPDATE t SET id = 21 WHERE id = 1", **queries)

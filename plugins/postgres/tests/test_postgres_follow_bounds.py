@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 from crescando_postgres.follow import verify
-from postgres_pair import PARTED, rows, warnings_of
+from postgres_pair import PARTED, refusal_of, rows, warnings_of
 
 from tests.scale import full_only, quick_cases
 
@@ -76,7 +76,7 @@ def named(prefix, cases):
 
 def is_right_or_flagged(pair, query):
     try:
-        return bool(warnings_of(pair, query)) or rows(pair.server.url, query) == rows(pair.source.url, query)
+        return rows(pair.server.url, query) == rows(pair.source.url, query)
     except psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState:
         return True
 
@@ -84,7 +84,6 @@ def is_right_or_flagged(pair, query):
 def test_accepted_keys_select_and_delete_the_rows_of_the_source(pair):
     pair.start(ranges(EXACT))
     pair.check(*named("low", EXACT), *named("high", EXACT))
-    assert not any("partition key" in str(warnings_of(pair, f"TABLE {x}")) for x in named("low", EXACT))
     assert pair.change(f"DROP TABLE {', '.join(named('low', EXACT))}", *named("t", EXACT)) == 0
 
 
@@ -108,13 +107,13 @@ def test_a_key_that_is_stored_as_text_is_not_compared_as_text(pair):
 
 @quick_cases("listed")
 @pytest.mark.parametrize("form", FORMS)
-def test_a_table_warns_while_it_lacks_an_unlogged_partition(pair, form):
+def test_a_table_fails_while_it_lacks_an_unlogged_partition(pair, form):
     def check_without_high():
-        pair.check("low", sales="TABLE low")
+        pair.check("low")
         for query in ("TABLE sales", "TABLE total"):
-            [warning] = warnings_of(pair, query)
-            assert "public.high" in warning
-            assert "SET LOGGED" in warning
+            message = refusal_of(pair, query)
+            assert "public.high" in message
+            assert "SET LOGGED" in message
         assert is_right_or_flagged(pair, "TABLE high")
 
     view = "CREATE VIEW total AS SELECT sum(v) FROM sales"
@@ -135,14 +134,13 @@ def test_a_foreign_partition_is_never_read_and_stops_nothing(pair, form):
     # Any query of a table fails if its wrapper has no handler.
     server = "CREATE FOREIGN DATA WRAPPER broken; CREATE SERVER archive FOREIGN DATA WRAPPER broken"
     cold = "CREATE FOREIGN TABLE cold PARTITION OF sales DEFAULT SERVER archive"
-    local = "TABLE low UNION ALL TABLE high"
     pair.start(f"{PARTED.replace(' PRIMARY KEY', '')}; {server}; {cold}", FORMS[form])
-    pair.check("low", sales=local)
-    assert "partition public.cold" in warnings_of(pair, "TABLE sales")[0]
+    pair.check("low", "high")
+    assert "partition public.cold" in refusal_of(pair, "TABLE sales")
     pair.change("DROP FOREIGN TABLE cold", "sales")
     assert warnings_of(pair, "TABLE sales") == []
-    pair.change(f"{cold}; INSERT INTO sales VALUES (2, 2)", "low", sales=local)
-    assert "foreign table" in warnings_of(pair, "TABLE sales")[0]
+    pair.change(f"{cold}; INSERT INTO sales VALUES (2, 2)", "low", "high")
+    assert "foreign table" in refusal_of(pair, "TABLE sales")
     assert not any(each.problem for each in verify(pair.store, pair.source.url, "p"))
 
 
@@ -156,8 +154,8 @@ def test_a_partition_keeps_its_own_generation_expression(pair, kind, form):
         FOR VALUES FROM (20) TO (30); INSERT INTO sales VALUES (21, 5)"""
     pair.change(own, "sales", "low", "own")
     pair.change("ALTER TABLE low ALTER tax SET EXPRESSION AS (v * 1.6 + 7)", "sales", "low", "high", "own")
-    pair.change("ALTER TABLE high SET UNLOGGED; DELETE FROM high", "sales", "low", "own")
-    pair.change("DROP TABLE own", "sales", "low")
+    pair.change("ALTER TABLE high SET UNLOGGED; DELETE FROM high", "low", "own")
+    pair.change("DROP TABLE own, high", "sales", "low")
 
 
 def test_a_child_table_keeps_its_own_generation_expression(pair):

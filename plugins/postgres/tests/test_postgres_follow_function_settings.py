@@ -1,10 +1,10 @@
-"""The SET clauses of a source's function apply, or its callers fail or warn."""
+"""The SET clauses of a source's function apply, or its callers fail."""
 
 from random import Random
 
 import psycopg
 import pytest
-from postgres_pair import served, warnings_of
+from postgres_pair import served
 
 from tests.scale import scaled
 
@@ -68,15 +68,11 @@ def verdict(pair, query):
         expected = pair.source.execute(query)
     except psycopg.ProgrammingError:
         expected = "an error"
-    warnings = []
     with psycopg.connect(pair.server.url, autocommit=True) as connection:
-        connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
         try:
             found = connection.execute(query).fetchall()
         except psycopg.ProgrammingError, psycopg.NotSupportedError:
             return "fails"
-    if any("can differ" in each for each in warnings):
-        return "warns"
     return "agrees" if found == expected else f"{found} instead of {expected}"
 
 
@@ -117,18 +113,19 @@ def test_a_view_follows_what_its_function_reads_under_a_setting(pair):
     for change, expected in (
         ("SELECT", "agrees"),
         ("CREATE SCHEMA later", "agrees"),
-        ("CREATE OR REPLACE VIEW inmost AS SELECT current_setting('search_path') AS v", "warns"),
+        ("CREATE OR REPLACE VIEW inmost AS SELECT current_setting('search_path') AS v", "fails"),
     ):
         pair.change(change)
         assert [verdict(pair, each) for each in ("SELECT f()", "TABLE outermost")] == [expected] * 2
 
 
-def test_policies_warn_and_a_function_cannot_change_its_own_setting(pair):
+def test_policies_deny_and_a_function_cannot_change_its_own_setting(pair):
     pair.start(f"""{SCHEMAS} ALTER TABLE other.t ENABLE ROW LEVEL SECURITY;
         CREATE POLICY own ON other.t USING (v = current_schema()); ALTER FUNCTION of_table {PATHS[0]};
         CREATE FUNCTION leak() RETURNS text {PATHS[0]} RETURN set_config('search_path', 'vacant', true)""")
     pair.check("t")
     served(pair, "CREATE ROLE reader IN ROLE pg_read_all_data")
-    assert any("row-level" in each for each in warnings_of(pair, "SET ROLE reader; SELECT of_table()"))
+    with pytest.raises(psycopg.errors.InsufficientPrivilege, match="row-level"):
+        served(pair, "SET ROLE reader; SELECT of_table()")
     with pytest.raises(psycopg.errors.UndefinedFunction, match="set_config"):
         served(pair, "SELECT leak()")

@@ -1,12 +1,13 @@
-"""A reader gets the source's answer or a warning: in an embedded session, and during a migration."""
+"""A reader gets the source's answer, or an error if rows are missing, or a warning during a migration."""
 
 import time
 
 import psycopg
 import pytest
 from crescando_postgres.follow import replication
-from postgres_pair import PARTED, TABLES, UNMERGED, rows, warnings_of
+from postgres_pair import PARTED, TABLES, UNMERGED, Sessions, rows, warnings_of
 
+from crescando.errors import StatementError
 from tests.nodes.clusters import until
 from tests.scale import quick_cases
 
@@ -14,33 +15,48 @@ VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root = true)"
 
 
 @pytest.mark.parametrize("published", ["ALL TABLES", VIA_ROOT], ids=["union", "root"])
-def test_embedded_queries_warn_of_an_absent_partition(pair, published):
-    def answers():
+def test_embedded_queries_fail_while_a_partition_is_absent(pair, published):
+    def queries():
         for session in (pair.store, postgres):
             assert session.sql("SELECT * FROM t").warnings == ()
+            assert session.sql("SELECT id FROM low").rows() == [(1,)]
             for bound in (1, 2, 2, 2):  # Plans are shared, and then cached.
                 for source in ("sales", "total", "sales JOIN t USING (id)", "(SELECT id FROM sales) s"):
                     query = f"SELECT id FROM {source} WHERE id <= {bound}"
-                    yield session.sql(query)
-                    yield session.sql_nowait(query).result()
-            session.sql("BEGIN")
-            yield session.sql("SELECT id FROM t JOIN sales USING (id)")
-            session.sql("COMMIT")
+                    yield lambda session=session, query=query: session.sql(query).rows()
+                    yield lambda session=session, query=query: session.sql_nowait(query).result().rows()
         if published == VIA_ROOT:
             table = pair.store.table("sales")
-            assert table.count("id = 1") == 1
-            yield table.select(["id"], where="id = 1")
-            yield table.prepare_select(["id"], where="id = ?")([1]).result()
+            yield lambda: [(table.count("id = 1"),)]
+            yield lambda: table.select(["id"], where="id = 1").rows()
+            yield lambda: table.prepare_select(["id"], where="id = ?")([1]).result().rows()
 
     pair.start(f"{TABLES} {PARTED}; CREATE VIEW total AS SELECT min(id) AS id FROM sales", published)
     pair.check()
     with pair.store.subsession(dialect="postgres") as postgres:
-        for persistence, n_warnings in (("LOGGED", 0), ("UNLOGGED", 1), ("LOGGED", 0)):
+        for persistence in ("LOGGED", "UNLOGGED", "LOGGED"):
             pair.change(f"ALTER TABLE high SET {persistence}")
-            expected = warnings_of(pair, "TABLE sales")
-            assert len(expected) == n_warnings
-            for answer in answers():
-                assert (answer.rows(), list(answer.warnings)) == ([(1,)], expected)
+            for query in queries():
+                if persistence == "LOGGED":
+                    assert query() == [(1,)]
+                else:
+                    with pytest.raises(StatementError, match="SET LOGGED"):
+                        query()
+
+
+def test_only_the_ancestors_of_an_absent_partition_fail(pair):
+    pair.start(
+        f"""{PARTED};
+        CREATE TABLE middle PARTITION OF sales FOR VALUES FROM (20) TO (40) PARTITION BY RANGE (id);
+        CREATE TABLE logged PARTITION OF middle FOR VALUES FROM (20) TO (30);
+        CREATE UNLOGGED TABLE fast PARTITION OF middle FOR VALUES FROM (30) TO (40);
+        INSERT INTO sales VALUES (21, 1), (31, 1)""",
+        VIA_ROOT,
+    )
+    pair.check()
+    with Sessions(pair) as both:
+        both.name("public.fast", "TABLE sales", "TABLE middle")
+        both.agree("TABLE low", "TABLE logged", "SELECT * FROM ONLY sales", "SELECT * FROM ONLY middle")
 
 
 @pytest.mark.parametrize("schema", [PARTED, UNMERGED], ids=["merged", "union"])

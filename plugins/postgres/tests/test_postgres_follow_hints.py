@@ -5,7 +5,7 @@ import re
 import psycopg
 import pytest
 from crescando_postgres.follow import check, verify
-from postgres_pair import PARTED, TABLES, rows, served, warnings_of
+from postgres_pair import PARTED, TABLES, refusal_of, rows, served, warnings_of
 
 from tests.nodes.clusters import PATIENCE_S, until
 
@@ -61,7 +61,7 @@ def test_a_materialized_view_outlasts_a_missing_partition(pair, caplog, publishe
     assert "left the publication" not in caplog.text
 
 
-def test_the_suggested_operator_has_no_warning(pair):
+def test_the_suggested_operator_is_accepted(pair):
     pair.start("""CREATE EXTENSION intarray; CREATE TABLE t (id int PRIMARY KEY, v varchar);
         INSERT INTO t VALUES (3, 'A'); CREATE FUNCTION yes(varchar, varchar) RETURNS bool RETURN true;
         CREATE OPERATOR = (leftarg = varchar, rightarg = varchar, function = yes);
@@ -70,9 +70,9 @@ def test_the_suggested_operator_has_no_warning(pair):
     equalities = "v {} 'a'", "v {} ANY (ARRAY[v])", "v {} ALL (SELECT v FROM t)", "(id, v) {} (3, 'a')"
     for symbol, test in (("@>", "ARRAY[id] {} ARRAY[3]"), ("||", "v {} v"), *(("=", x) for x in equalities)):
         template = f"SELECT {test} FROM t"
-        [warning] = warnings_of(pair, template.format(symbol))
-        assert warnings_of(pair, template.format(f"OPERATOR({symbol})")) == [warning]
-        query = template.format(re.search(r"OPERATOR\(.*?\)", warning)[0])
+        message = refusal_of(pair, template.format(symbol))
+        assert refusal_of(pair, template.format(f"OPERATOR({symbol})")) == message
+        query = template.format(re.search(r"OPERATOR\(.*?\)", message)[0])
         assert (rows(pair.server.url, query), warnings_of(pair, query)) == (rows(pair.source.url, query), [])
     prefixed = (
         "SELECT OPERATOR(pg_catalog.-) id + 1, OPERATOR(pg_catalog.@) id, OPERATOR(pg_catalog.-) 2 FROM t"

@@ -9,7 +9,7 @@ import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import Follower, unfollow, verify
 from crescando_postgres.follow.schema import collations, source_settings
-from postgres_pair import PARTED, WAIT_S, Pair, rows, warnings_of
+from postgres_pair import PARTED, WAIT_S, Pair, refusal_of, rows, warnings_of
 from postgres_source_strings import Queries, dashboard_statements, schema, shop
 
 import crescando
@@ -267,8 +267,10 @@ def test_a_collation_that_this_host_lacks_is_reported(follow, monkeypatch, caplo
         "SELECT 1 FROM towns WHERE name < 'b'",
         "SELECT lower(name) FROM towns",
     ):
-        assert [problem in each for each in warnings_of(pair, query)] == [True]
+        assert problem in refusal_of(pair, query)
     assert warnings_of(pair, "SELECT name FROM towns WHERE name = 'Zug'") == []
+    pair.change("CREATE TABLE fees AS SELECT 1::money AS fee")
+    assert warnings_of(pair, "SELECT max(fee) FROM fees WHERE fee > '0' ORDER BY 1") == []
 
 
 @quick_cases(every=2)

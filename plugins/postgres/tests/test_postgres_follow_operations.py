@@ -10,9 +10,10 @@ from crescando_postgres.follow.connection import driver
 from crescando_postgres.follow.connection.timelines import UNKNOWN, has_forked
 from crescando_postgres.follow.definitions import polling
 from postgres_failover import Site
-from postgres_pair import TABLES, UNMERGED, WAIT_S, rows, served, warnings_of
+from postgres_pair import TABLES, UNMERGED, WAIT_S, Sessions, rows, served, warnings_of
 
 import crescando
+from crescando.errors import StatementError
 from crescando.mirror import link
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.nodes.clusters import until
@@ -162,10 +163,19 @@ def test_a_parent_that_lacks_a_partition_has_a_warning_and_lag(pair):
     assert warnings_of(pair, "TABLE sales") == []
 
 
-def test_a_table_with_children_has_a_warning(pair):
-    pair.start(f"{TABLES} CREATE TABLE child () INHERITS (t)")
+def test_a_table_with_children_is_read_only_without_them(pair):
+    pair.start(f"""{TABLES} ALTER TABLE t ADD w int GENERATED ALWAYS AS (v + 1) STORED;
+        CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (3, 30)""")
     pair.check("child")
-    assert "child tables" in warnings_of(pair, "SET crescando.max_lag = '1min'; TABLE t")[0]
+    with Sessions(pair) as both:
+        both.name("child tables", "TABLE t", "SELECT count(*) FROM t", "SELECT 1 FROM ONLY t, t x")
+        both.agree("SELECT * FROM ONLY t ORDER BY id", "SELECT count(*) FROM ONLY t")
+        both.run("CREATE TEMP VIEW family AS SELECT * FROM ONLY t UNION ALL TABLE child")
+        both.agree("TABLE family ORDER BY id")
+    pair.store.sql("CREATE TABLE own AS WITH w AS (SELECT id FROM child) SELECT id FROM w")
+    for write in ("INSERT INTO own SELECT id FROM t", "CREATE TABLE other AS SELECT id FROM t"):
+        with pytest.raises(StatementError, match="child tables"):
+            pair.store.sql(write)
     pair.change("DROP TABLE child", "t")
     assert warnings_of(pair, "TABLE t") == []
 

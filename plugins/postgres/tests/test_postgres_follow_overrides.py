@@ -1,68 +1,16 @@
-"""A statement has its source's answer, or an error or a warning that names the cause."""
+"""A statement has its source's answer, or an error that names the cause."""
 
 import re
 from pathlib import Path
 
 import psycopg
 import pytest
-from postgres_pair import served
+from crescando_postgres.follow import Follower
+from postgres_pair import WAIT_S, Sessions, served
+
+from crescando.errors import StatementError
 
 PAGE = Path(__file__).parents[3] / "docs" / "developers" / "internals" / "source-catalogs.md"
-
-
-class Sessions:
-    """A new session on each side."""
-
-    def __init__(self, pair, **options):
-        options |= {"password": "secret"} if "user" in options else {}
-        self.theirs = psycopg.connect(pair.source.url, autocommit=True, **options)
-        self.ours = psycopg.connect(pair.server.url, autocommit=True, dbname=pair.source.name, **options)
-        messages = self.messages = []
-        self.ours.add_notice_handler(lambda notice: messages.append(notice.message_primary))
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *exception):
-        self.theirs.close()
-        self.ours.close()
-
-    def run(self, statement):
-        self.theirs.execute(statement)
-        self.ours.execute(statement)
-
-    def _outcome(self, connection, query):
-        self.messages.clear()
-        try:
-            result = connection.execute(query).pgresult
-        except psycopg.Error as error:
-            self.messages.append(str(error))
-            return error.sqlstate
-        return [[result.get_value(row, x) for x in range(result.nfields)] for row in range(result.ntuples)]
-
-    def agree(self, *queries):
-        """Require the same rows, without a warning."""
-        wrong = []
-        for query in queries:
-            expected, given = self._outcome(self.theirs, query), self._outcome(self.ours, query)
-            if given != expected or self.messages:
-                wrong.append(f"{query}: {given} instead of {expected}; {self.messages}")
-        assert not wrong, "\n".join(wrong)
-
-    def both_fail(self, *queries):
-        for query in queries:
-            outcomes = [self._outcome(each, query) for each in (self.theirs, self.ours)]
-            assert all(isinstance(each, str) for each in outcomes), (query, outcomes)
-
-    def name(self, cause, *queries):
-        """Require that the copy names the cause for queries that the source answers."""
-        silent = []
-        for query in queries:
-            assert isinstance(self._outcome(self.theirs, query), list), self.messages
-            self._outcome(self.ours, query)
-            if not any(cause in each for each in self.messages):
-                silent.append(f"{query}: {self.messages}")
-        assert not silent, "\n".join(silent)
 
 
 def start(pair, script, published="ALL TABLES"):
@@ -191,8 +139,10 @@ def test_casts_of_the_source_are_named(pair):
         unaffected = "z, id::text, z::varchar, concat(z), label(z), 's'::varchar::size"
         both.agree(f"SELECT {unaffected} FROM t ORDER BY id", "TABLE early", "SELECT z FROM g")
         assert ("cast", "from public.size to text") in [each[:2] for each in pair.follower.status.omissions]
-        with pair.store.subsession(dialect="postgres") as session:
-            assert "public.size to text" in session.sql("TABLE late").warnings[0]
+        for dialect in ("postgres", "crescando"):
+            session = pair.store.subsession(dialect=dialect)
+            with session, pytest.raises(StatementError, match=r"public\.size to text"):
+                session.sql("SELECT * FROM above")
         pair.change("DROP CAST (size AS text)")
         both.agree("SELECT z::text FROM t WHERE id = 1", "TABLE calling ORDER BY 1")
         both.name("public.size to text", "TABLE late")
@@ -377,7 +327,7 @@ def test_settings_of_the_server_the_database_and_a_role_arrive(pair, clerk):
             ALTER DATABASE {pair.source.name} SET bytea_output = escape; ALTER ROLE {clerk} SET app.c = 1;
             ALTER ROLE {clerk} IN DATABASE {pair.source.name} SET timezone = 'Asia/Tokyo'""")
         old.name("connect again", "SELECT current_setting('app.b', true)")
-        old.name("app.c", "SELECT current_setting('app.c', true)")
+        old.agree("SELECT current_setting('app.c', true)")
         old.theirs.execute("SET app.d = 0")  # Before version 17, ALTER SYSTEM needs a known name.
         old.theirs.execute("ALTER SYSTEM SET app.d = 'server'")
         try:
@@ -390,6 +340,17 @@ def test_settings_of_the_server_the_database_and_a_role_arrive(pair, clerk):
         finally:
             old.theirs.execute("ALTER SYSTEM RESET app.d")
             old.theirs.execute("SELECT pg_reload_conf()")
+
+
+def test_a_follower_without_access_to_files_asks_for_the_settings_that_definitions_read(pair, clerk):
+    pair.source.execute(f"""{SIZES}; CREATE PUBLICATION p FOR TABLE t; ALTER ROLE {clerk} REPLICATION;
+        CREATE VIEW greeted AS SELECT coalesce(current_setting('app.word', true), s) FROM t ORDER BY id;
+        CREATE FUNCTION tenant() RETURNS text RETURN current_setting('app.tenant', true)""")
+    with Follower(pair.store, psycopg.conninfo.make_conninfo(pair.source.url, user=clerk), "p") as follower:
+        follower.wait(WAIT_S)
+        with Sessions(pair) as both:
+            both.agree("TABLE greeted", "SELECT tenant()")
+            both.name("app.other", "SELECT current_setting('app.other', true)")
 
 
 def test_settings_that_do_not_arrive_are_named(pair):
@@ -413,17 +374,6 @@ def test_settings_that_do_not_arrive_are_named(pair):
         both.agree("TABLE days ORDER BY 1")
         both.run("RESET datestyle")
         both.name("datestyle", "TABLE days")
-
-
-def test_row_security_is_named_to_those_whom_it_would_restrict(pair, clerk):
-    start(pair, f"{SIZES}; CREATE VIEW open AS TABLE t; CREATE VIEW owned AS TABLE t")
-    pair.change(f"ALTER VIEW owned OWNER TO {clerk}")
-    pair.change("ALTER TABLE t ENABLE ROW LEVEL SECURITY")
-    with Sessions(pair) as superuser, Sessions(pair, user=clerk) as restricted:
-        superuser.agree("TABLE t ORDER BY id")
-        superuser.name("row-level security", "TABLE owned")
-        restricted.agree("TABLE open ORDER BY id")
-        restricted.name("row-level security", "TABLE t")
 
 
 def test_catalog_has_the_locale_of_the_source(source_server, pair):
@@ -494,7 +444,7 @@ def test_path_of_a_function_decides_how_citext_compares(pair, path):
         both.agree(*calls, "TABLE called ORDER BY 1")
 
 
-def test_session_without_the_schema_of_citext_is_warned(pair):
+def test_session_without_the_schema_of_citext_is_refused(pair):
     start(pair, f"{_CITEXT_SCRIPT} CREATE VIEW called AS SELECT is_root(a) FROM users ORDER BY id")
     dependent = "SELECT is_root('root')", "SELECT count(*) FROM users WHERE a = b", "TABLE called"
     with Sessions(pair) as both:

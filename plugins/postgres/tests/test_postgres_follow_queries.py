@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 from crescando_postgres.follow.schema import collations, mapping
-from postgres_pair import rows, served, warnings_of
+from postgres_pair import refusal_of, rows, served
 
 from tests.scale import quick_cases
 
@@ -108,7 +108,7 @@ def test_values_whose_equal_fields_can_differ_as_strings_are_not_compared(pair):
     )
 
 
-def test_every_comparison_under_an_unavailable_collation_has_a_warning(pair, monkeypatch):
+def test_every_comparison_under_an_unavailable_collation_fails(pair, monkeypatch):
     name = collations._name
     monkeypatch.setattr(
         collations,
@@ -121,8 +121,10 @@ def test_every_comparison_under_an_unavailable_collation_has_a_warning(pair, mon
         CREATE TABLE c (id int, town text COLLATE "sv-x-icu", mail citext COLLATE "sv-x-icu");
         CREATE VIEW matched AS SELECT id FROM a JOIN b USING (login);
         CREATE VIEW counted AS SELECT count(*) FROM matched; CREATE VIEW ids AS SELECT id FROM a;
-        CREATE VIEW first AS SELECT id FROM c ORDER BY town LIMIT 1""")
+        CREATE VIEW first AS SELECT id FROM c ORDER BY town LIMIT 1;
+        CREATE VIEW towns AS SELECT id, town FROM c WHERE town = 'a'""")
     pair.check()
+    served(pair, "CREATE VIEW own AS SELECT town FROM towns WHERE id > 1")
     dependent = [
         *(f"SELECT count(*) FROM a {x} JOIN b USING (login)" for x in ("", "LEFT", "FULL")),
         "SELECT count(*) FROM a NATURAL JOIN b",
@@ -143,10 +145,10 @@ def test_every_comparison_under_an_unavailable_collation_has_a_warning(pair, mon
     independent = [
         "SELECT count(*) FROM a JOIN c USING (id)",
         "SELECT count(*) FROM c x JOIN c y USING (town)",
-        "TABLE ids",
+        *(f"TABLE {x}" for x in ("ids", "towns", "own")),
+        'SELECT id FROM c ORDER BY town COLLATE "C"',
     ]
-    warned = [x for x in dependent + independent if "unavailable" in "".join(warnings_of(pair, x))]
-    assert warned == dependent
+    assert [x for x in dependent + independent if "unavailable" in refusal_of(pair, x)] == dependent
 
 
 @quick_cases(every=2)

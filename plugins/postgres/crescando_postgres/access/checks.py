@@ -8,9 +8,11 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable
 
-from crescando.catalog.names import GENERATED_VIEW, INVOKER, READ_AS_OWNER, Namespace, namespace_of
+from crescando.catalog.names import DATABASE, GENERATED_VIEW, INVOKER, READ_AS_OWNER, Namespace, namespace_of
 from crescando.catalog.sequences import Sequence, calls_in, find_sequence, sequence_name
-from crescando.catalog.sources import is_generated_view
+from crescando.catalog.source_functions import functions_of
+from crescando.catalog.source_objects import Caveats
+from crescando.catalog.sources import is_generated_view, mirror_entries
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.query.usage import (
     Action,
@@ -72,6 +74,7 @@ class Check:
         for each in used:
             if each.kind not in ("schema", "database"):
                 self._rights.require_schema(each.namespace)
+        self._source_functions(translated.calls_source)
         assert isinstance(translated.source, Bound)
         if translated.kind == "ddl":
             self._definition(parsed_from(translated.source), translated.tag)
@@ -107,6 +110,7 @@ class Check:
         (rights or self._rights).require(target := of_entry(entry), letters)
         if entry.view and (name, letters) not in self._opened:
             self._opened.add((name, letters))
+            self._source_functions(Caveats.of(entry).functions)
             owner = Rights(self._catalog, target.owner)
             reader = self._rights if INVOKER in entry.options else owner
             exempt = json.loads(dict(entry.options).get(READ_AS_OWNER, "[]"))
@@ -118,6 +122,18 @@ class Check:
                     self._relation(source.table, "w", reader)
             for function, sequence in calls_in(entry.view):
                 self.call(function, sequence, reader if SEQUENCE_CALLS[function] == "r" else None)
+
+    def _source_functions(self, oids: Collection[int]) -> None:
+        """Check calls by the current role, even within a view. A source's grant applies to its namesake."""
+        if not oids:
+            return
+        rights, mirrors = self._rights, mirror_entries(self._catalog, DATABASE)
+        names = {rights.roles.name_of(each) for each in rights.groups}
+        for overloads in (x for each in mirrors for x in functions_of(each).values()):
+            for each in overloads:
+                if each.oid in oids and each.callers is not None and names.isdisjoint(each.callers):
+                    hint = "On the source, grant EXECUTE on it to PUBLIC, or to a role of the same name."
+                    raise denied(f"for function {each.name}", hint)
 
     def call(self, function: str, name: str, rights: Rights | None = None) -> None:
         """Check one of the `SEQUENCE_CALLS`."""

@@ -1,4 +1,8 @@
-"""Enforces the privileges of one session. The built-in logins have the role 0, and bypass it."""
+"""Enforces the privileges of one session.
+
+The built-in logins have the role 0, and bypass it, except that the read-only one is held to what a source
+restricts.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +126,14 @@ class Guard:
             self._approvals = RecentCache(_APPROVALS_MAX)
             latest = self._latest = own, committed, Rights(_with_current_access(own, committed), oid)
         return latest[2]
+
+    def applies_to(self, translated: Translated) -> bool:
+        """Return whether a statement needs `approve`."""
+        if self._settings.user != READ_ONLY_USER:
+            return bool(self._settings.path.role)
+        return bool(translated.calls_source) or any(
+            x and (x.options or x.view) for x in translated.used.values()
+        )
 
     def approve(self, translated: Translated) -> Definitions:
         """Raise unless the role may run a statement; return the definitions with which alone it may."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 from typing import NamedTuple
 
 from crescando.catalog.access import EVERYONE, OWN, OWNER, PRIVILEGES, Acl, Key, acl_of
 from crescando.catalog.names import SCHEMA, Namespace
 from crescando.catalog.namespaces import database_entry, new_entry
 from crescando.catalog.sequences import Sequence, sequences_of
+from crescando.catalog.source_objects import secured_names
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando_postgres.access.roles import MAIN, READ_DATA, READ_ONLY, WRITE_DATA, Catalog, roles_of
@@ -34,6 +36,11 @@ _IMPLIED = {
     READ_DATA: {"table": "r", "view": "r", "sequence": "r", "schema": "U"},
     WRITE_DATA: {"table": "awd", "view": "awd", "sequence": "w", "schema": "U"},
 }
+
+_SECURED_HINT = (
+    "It has row-level security on the source, so pg_read_all_data does not cover it. Grant a role SELECT on "
+    "it to show all its rows, or read it through a local view that filters them."
+)
 
 
 class Securable(NamedTuple):
@@ -87,8 +94,8 @@ def relations_of(entry: TableSchema) -> Iterator[Securable]:
     yield from map(of_sequence, sequences_of([entry]))
 
 
-def denied(what: str) -> PgError:
-    return PgError("42501", f"permission denied {what}")
+def denied(what: str, hint: str = "") -> PgError:
+    return PgError("42501", f"permission denied {what}", hint=hint)
 
 
 class Rights:
@@ -101,21 +108,32 @@ class Rights:
     def owns(self, target: Securable) -> bool:
         return self.is_superuser or target.owner in self.groups
 
+    @cached_property
+    def _secured(self) -> set[str]:
+        return secured_names(self.catalog)
+
+    def _needs_grant(self, target: Securable) -> bool:
+        """Return whether it has row-level security on its source, whose policies do not apply here."""
+        return bool(target.entry.options) and target.key == OWN and target.entry.name in self._secured
+
     def has(self, target: Securable, letters: str) -> bool:
         """Return whether the role has any of these privileges."""
         if self.is_superuser:
             return True
-        if self.oid == READ_ONLY:
+        needs_grant = self._needs_grant(target)
+        if self.oid == READ_ONLY and not needs_grant:
             return any(each in "rUc" for each in letters)
         held = [
             y for x, y in target.acl if x == EVERYONE or (target.owner if x == OWNER else x) in self.groups
         ]
-        held += (kinds.get(target.kind, "") for role, kinds in _IMPLIED.items() if role in self.groups)
+        if not needs_grant:
+            held += (kinds.get(target.kind, "") for role, kinds in _IMPLIED.items() if role in self.groups)
         return not set(letters).isdisjoint("".join(held))
 
     def require(self, target: Securable, letters: str) -> None:
         if not self.has(target, letters):
-            raise denied(f"for {target.kind} {target.name}")
+            hint = _SECURED_HINT if "r" in letters and self._needs_grant(target) else ""
+            raise denied(f"for {target.kind} {target.name}", hint)
 
     def require_schema(self, namespace: Namespace, letters: str = "U") -> None:
         self.require(of_schema(self.catalog, namespace), letters)

@@ -10,7 +10,7 @@ from typing import Any
 
 import crescando
 from crescando.catalog.names import DATABASE
-from crescando.catalog.sources import SessionDefaults, source_settings
+from crescando.catalog.source_refusals import require_unset
 from crescando.engine.functions.hashes import lookup3
 from crescando.sql.reader_values import current_schemas
 from crescando_postgres.advisory import AdvisoryLocks, Request
@@ -98,10 +98,8 @@ def _current_setting(session: Session, name: str, missing_ok: bool = False) -> s
     value = next((y for x, y in reversed(session.settings.items()) if x.lower() == name.lower()), None)
     if value is None and not missing_ok:
         raise PgError("42704", f'unrecognized configuration parameter "{name[:200]}"')
-    if value is None and session.path.database == DATABASE and not session.warnings:
-        defaults = SessionDefaults.of(source_settings(session.store.schemas(), session.path.alias))
-        if warning := defaults.doubt_about(name.lower()):
-            session.warnings.add(warning)
+    if value is None and session.path.database == DATABASE:
+        require_unset(session.store.schemas(), session.path.alias, name.lower())
     return value
 
 

@@ -177,6 +177,14 @@ class Replication:
         self._added_s = self._probed_s = -inf
         self._clock_offset_s = self._addition_s = 0.0
         self._notices: list[str] = []  # Logged after the next flush, which can fail.
+        self._secured_version = -1
+        self._secure()
+
+    def _secure(self) -> None:
+        """Protect the tables that have gained row-level security, even while their views cannot follow."""
+        if self._secured_version != self._poller.version:
+            self._objects.secure(self._poller.relations, self._tables.names(self._tables.note.tables))
+            self._secured_version = self._poller.version
 
     def make_room(self, *, needs_slot: bool) -> None:
         """Free the rows of the tables that will be dropped or copied again, since memory has run out."""
@@ -817,6 +825,7 @@ class Replication:
             or (self._n_transactions and self._poller.may_have_missed_ddl())
         ):
             tables.refresh()
+            self._secure()
             if self._settings_version != self._poller.settings_version:
                 self._read_settings()
             self._described_s, published = now_s, tables.published
@@ -856,6 +865,7 @@ class Replication:
             self._next_objects_s = -inf
 
     def _flush(self, position: int) -> None:
+        self._secure()
         if self._n_transactions:
             self._mark_migrations()
         self._mirror.flush(position)

@@ -15,7 +15,7 @@ from functools import partial
 from time import monotonic
 
 import crescando
-from crescando.mirror import Mirror, PinnedMirror, mirrors
+from crescando.mirror import Mirror, PinnedMirror, mirrors, row_counts
 from crescando_postgres.follow.changes.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.changes.turns import Turns
 from crescando_postgres.follow.changes.values import UnfitValueError, convert_changed
@@ -98,9 +98,10 @@ def verify(
 
 def _batches(store: crescando.Session, tables: Sequence[Table]) -> Iterator[dict[int, int]]:
     """Yield the row counts of some tables, by OID."""
-    batch = dict[int, int]()
+    stored = {name for name, each in store.schemas().items() if each.followed}
+    batch, counts = dict[int, int](), row_counts(store, stored.intersection(x.stored_name for x in tables))
     for table in tables:
-        n_rows = store.table(table.stored_name).count() if table.stored_name in store.schemas() else 0
+        n_rows = counts.get(table.stored_name, 0)
         if batch and sum(batch.values()) + n_rows > BATCH_ROWS:
             yield batch
             batch = {}

@@ -52,7 +52,7 @@ class Plan:
         self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
         self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
         self.is_prepared, (_, self.zone, _, self.path) = False, CLOCK.get()
-        self.sources = sources_read(schemas, translated.used.values(), translated.warnings)
+        self.sources = sources_read(schemas, translated.used.values())
 
     @property
     def size(self) -> int:

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.catalog.names import Namespace
-from crescando.catalog.source_objects import SourceObjects, replacement_warning
+from crescando.catalog.source_objects import SourceObjects, replacement_cause
 from crescando.sql.postgres.types import SPELLINGS
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
@@ -149,15 +149,6 @@ _USES = f"""
         WHERE kind = 'operator' OR tree ~ (':funcid ' || id || '( [^ ]+){{6}} :funcformat [12] ')
         ORDER BY 1))"""
 
-_RESTRICTED_VIEWS = """
-    SELECT DISTINCT v.oid, t.oid::regclass
-    FROM pg_class t JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = t.oid
-        JOIN pg_rewrite w ON classid = 'pg_rewrite'::regclass AND w.oid = objid
-        JOIN pg_class v ON v.oid = ev_class JOIN pg_roles r ON r.oid = v.relowner
-    WHERE t.relrowsecurity AND v.relkind = 'v' AND NOT (rolsuper OR rolbypassrls)
-        AND (t.relforcerowsecurity OR NOT pg_has_role(r.oid, t.relowner, 'USAGE'))
-        AND concat(v.reloptions) !~* 'security_invoker=(on|[ty1])'"""
-
 
 def read_objects(link: Link) -> SourceObjects:
     """Return the source's objects, apart from those facts that depend on the publication."""
@@ -176,7 +167,7 @@ def read_objects(link: Link) -> SourceObjects:
 
 
 class StoredUses(Struct):
-    """The warnings for the definitions that the source stores as trees, by OID.
+    """The causes for refusing the definitions that the source stores as trees, by OID.
 
     Those of a table concern its generated columns.
     """
@@ -185,22 +176,19 @@ class StoredUses(Struct):
     of_functions: dict[int, list[str]] = {}
 
 
-def read_uses(link: Link, *, has_policies: bool) -> StoredUses:
-    """Find the definitions that depend on the source's own casts, operators and policies."""
+def read_uses(link: Link) -> StoredUses:
+    """Find the definitions that depend on the source's own casts and operators."""
     [[found]] = link.run_when_changed(_USES)
     uses = StoredUses()
     for is_function, oid, kind, name, symbol in msgspec.json.decode(found):
-        warning = replacement_warning(kind, name, symbol)
-        (uses.of_functions if is_function else uses.of_relations).setdefault(oid, []).append(warning)
-    for view, table in link.run_when_unlocked(_RESTRICTED_VIEWS) if has_policies else ():
-        warning = f"the row-level security of {table} does not apply here; replace the view with a local one"
-        uses.of_relations.setdefault(int(view), []).append(warning)
+        cause = replacement_cause(kind, name, symbol)
+        (uses.of_functions if is_function else uses.of_relations).setdefault(oid, []).append(cause)
     return uses
 
 
 def omitted_overrides(objects: SourceObjects) -> Iterator[Omission]:
     """Yield the source's own casts, operators and operator classes."""
-    reason = "a statement that would use it fails or has a warning"
+    reason = "a statement that would use it fails"
     yield from (Omission("cast", str(each), reason) for each in objects.casts)
     for overloads in objects.operators.values():
         yield from (Omission("operator", str(each), reason) for each in overloads if not each.is_built_in)

@@ -44,6 +44,8 @@ _QUERY = """
     SELECT to_json(ARRAY(SELECT json_build_object(
         'oid', p.oid::int8, 'schema', nspname, 'name', proname, 'kind', prokind, 'language', lanname,
         'is_definer', prosecdef, 'is_strict', proisstrict, 'returns_set', proretset,
+        'callers', CASE WHEN 0 <> ALL (grantees) THEN ARRAY(
+            SELECT rolname FROM pg_roles WHERE oid = ANY (grantees) ORDER BY 1) END,
         'settings', coalesce(proconfig, '{}'), 'result', format_type(prorettype, -1),
         'source', CASE
             WHEN lanname = 'sql' OR lanname = 'plpgsql' AND prosrc ~* 'begin[[:space:]]*(return|--|/[*])'
@@ -64,7 +66,10 @@ _QUERY = """
         'views', ARRAY(
             SELECT DISTINCT ev_class::int8 FROM pg_depend JOIN pg_rewrite r ON r.oid = objid
             WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_proc'::regclass AND refobjid = p.oid))
-    FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+    FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang,
+        LATERAL (
+            SELECT ARRAY(SELECT grantee FROM aclexplode(coalesce(proacl, acldefault('f', proowner))))
+        ) acl (grantees)
     WHERE p.oid IN (
         SELECT oid FROM own UNION SELECT b.oid FROM own JOIN pg_proc b USING (proname)
         WHERE b.pronamespace = 'pg_catalog'::regnamespace AND b.oid < 16384)
@@ -98,6 +103,7 @@ class _Row(Struct, frozen=True):
     arguments: tuple[_Argument, ...]
     fields: tuple[Parameter, ...]
     views: tuple[int, ...]
+    callers: tuple[str, ...] | None
 
 
 class Procedure(NamedTuple):
@@ -115,8 +121,8 @@ class Procedures:
         self._printed: dict[tuple[int, str], str] = {}
         """The parsed bodies as queries, by OID and version."""
 
-    def read(self, warnings: Mapping[int, Sequence[str]] | None = None) -> list[Procedure]:
-        """Return the current definitions, with the warnings for each OID."""
+    def read(self, differences: Mapping[int, Sequence[str]] | None = None) -> list[Procedure]:
+        """Return the current definitions, with the `SourceFunction.differences` for each OID."""
         [[encoded]] = self._link.run_when_changed(_QUERY)
         rows = msgspec.json.decode(encoded, type=list[_Row])
         versions = {(each.oid, each.version) for each in rows}
@@ -132,7 +138,7 @@ class Procedures:
                     problem = f"the source's functions exceed {QUERIES_LENGTH_MAX:,} characters"
                 else:
                     query, room = body, room - len(body)
-            function = _function(row, query, problem, (warnings or {}).get(row.oid, ()))
+            function = _function(row, query, problem, (differences or {}).get(row.oid, ()))
             found.append(Procedure(function, row.views))
         return found
 
@@ -179,7 +185,7 @@ def _other_settings(row: _Row) -> tuple[str, ...]:
     return tuple(each.partition("=")[0] for each in row.settings if not each.startswith("search_path="))
 
 
-def _function(row: _Row, query: str, problem: str, warnings: Sequence[str]) -> SourceFunction:
+def _function(row: _Row, query: str, problem: str, differences: Sequence[str]) -> SourceFunction:
     inputs = [each for each in row.arguments if each.mode in "ibv"]
     declared = tuple(Parameter(each.name, each.type_name) for each in row.arguments if each.mode in "obt")
     outputs = row.fields or declared or (Parameter("", row.result),)
@@ -200,6 +206,8 @@ def _function(row: _Row, query: str, problem: str, warnings: Sequence[str]) -> S
         problem=problem,
         is_parsed=bool(row.version),
         is_procedural=row.language == "plpgsql",
-        warnings=tuple(warnings),
+        differences=tuple(differences),
         ignored_settings=_other_settings(row),
+        oid=row.oid,
+        callers=row.callers,
     )

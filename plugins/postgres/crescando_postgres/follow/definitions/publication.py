@@ -176,6 +176,8 @@ class Table(Struct, frozen=True):
         Those of a partitioned table, of its ancestors and of its partitions.
     identities : tuple of Identity
         Its own, or those of the partitions whose changes it takes.
+    is_secured, has_policy : bool
+        Whether it has row-level security, and whether that restricts the source's user.
     """
 
     oid: int
@@ -211,6 +213,7 @@ class Table(Struct, frozen=True):
     key_parts: tuple[KeyPart, ...] = ()
     own_generations: tuple[OwnGeneration, ...] = ()
     identities: tuple[Identity, ...] = ()
+    is_secured: bool = False
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
@@ -267,7 +270,7 @@ class Table(Struct, frozen=True):
     def gap(self) -> str:
         """Why its copy always lacks rows that its name has on the source, or an empty string."""
         if self.has_children:
-            return "lacks the rows of its child tables; combine them in a view"
+            return "lacks the rows of its child tables; read it with ONLY, and add theirs with UNION ALL"
         return lacking(self.absent)
 
     @property
@@ -574,7 +577,7 @@ def _query(version: int, publications: str, oids: Collection[int] | None = None)
             'has_column_list', {"r.prattrs IS NOT NULL" if has_filters else "false"},
             'refresh', CASE c.relkind WHEN 'm' THEN c.xmin::text ELSE '' END,
             'is_populated', c.relispopulated, 'reads', {_READS},
-            'has_policy', row_security_active(c.oid))
+            'is_secured', c.relrowsecurity, 'has_policy', row_security_active(c.oid))
         FROM ({publications}) p
             CROSS JOIN LATERAL (
                 SELECT ARRAY({_members(schemas, chosen)}) AS members,

@@ -6,6 +6,7 @@ dependencies for a body that is a string; they are found by its names.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -23,7 +24,8 @@ from crescando.sql.clock import Clock
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
 from crescando.sql.postgres.source_citext import citext_schemas
 from crescando.sql.postgres.statement_binder import StatementBinder
-from crescando.sql.reader_values import UnexposedSettingError
+from crescando.sql.printer import quoted as literal
+from crescando.sql.reader_values import UnexposedSettingError, settings_read
 from crescando.sql.search_path import DEFAULT_SETTING, Name, SearchPath
 from crescando.sql.tree import Node
 from crescando_postgres.catalog import CATALOG
@@ -34,6 +36,8 @@ from crescando_postgres.follow.schema.records import digest
 from crescando_postgres.follow.status import Omission
 
 _log = get_logger(__name__)
+
+_CUSTOM_SETTING = re.compile(r"current_setting\s*\(\s*'([\w$]+(?:\.[\w$]+)+)'", re.IGNORECASE)
 
 
 class _Names(NamedTuple):
@@ -62,6 +66,7 @@ class Functions:
 
     def __init__(self, store: Session, mirror: Mirror, link: Link) -> None:
         self._store, self._mirror, self._procedures = store, mirror, Procedures(link)
+        self._link = link
         self._functions: list[SourceFunction] = []
         self.objects = SourceObjects()
         self._by_name: dict[str, list[SourceFunction]] = {}
@@ -75,13 +80,16 @@ class Functions:
         return self._mirror.settings.get("search_path", DEFAULT_SETTING)
 
     def update(
-        self, relations: Mapping[int, Relation], objects: SourceObjects, warnings: Mapping[int, Sequence[str]]
+        self,
+        relations: Mapping[int, Relation],
+        objects: SourceObjects,
+        differences: Mapping[int, Sequence[str]],
     ) -> dict[int, Relation]:
         """Store the definitions. Return the relations, with the functions of each view as a part of it."""
-        procedures = self._procedures.read(warnings)
+        procedures = self._procedures.read(differences)
         if (current := [each.function for each in procedures]) != self._functions or objects != self.objects:
             self._functions, self.objects, self._trials = current, objects, {}
-        self._mirror.entries.set_definitions(self._functions, objects)
+        self.record()
         # Earlier releases ignored the schema of citext, so this part also replaces the views that they bound.
         citext = citext_schemas(objects.parameter_domains)
         context = digest(self.search_path, replace(objects, schemas=()).encode(), *citext)
@@ -103,11 +111,25 @@ class Functions:
                 result[oid] = replace(view, version=version, needs=needs)
                 if any(each.settings for each in functions):
                     with_settings.append(result[oid])
-        # Under a SET clause, a view stores the current schema, and warnings for the views below it.
+        # Under a SET clause, a view stores the current schema, and differences for the views below it.
         return result | {
             view.oid: replace(view, version=digest(_versions_within(view, result), objects.schemas))
             for view in with_settings
         }
+
+    def record(self) -> None:
+        """Store the functions and objects, with the custom settings that are read but unset.
+
+        Without privileges on the server's files, the follower can only ask for a setting by its name.
+        """
+        names = {x.lower() for each in self._functions for x in _CUSTOM_SETTING.findall(each.query)}
+        views = (each.view for each in self._store.schemas().values() if each.view)
+        names |= {x.name for view in views for x in settings_read(view) if "." in x.name}
+        query = f"""
+            SELECT name FROM unnest(ARRAY[{", ".join(map(literal, sorted(names)))}]) name
+            WHERE current_setting(name, true) IS NULL"""
+        unset = tuple(name for [name] in self._link.run(query)) if names else ()
+        self._mirror.entries.set_definitions(self._functions, replace(self.objects, unset_settings=unset))
 
     def _dependencies(
         self, names: Iterable[str], oids: Mapping[tuple[str, str], int]

@@ -16,8 +16,9 @@ from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.definitions.relations import KINDS, Key, Relation
 from crescando_postgres.follow.derived.computed_enums import follow_computed_enums
 from crescando_postgres.follow.derived.gaps import Gaps
+from crescando_postgres.follow.derived.row_security import read_marks
 from crescando_postgres.follow.derived.unions import with_unions
-from crescando_postgres.follow.derived.views import Followed, Views
+from crescando_postgres.follow.derived.views import Followed, Views, oid_of
 from crescando_postgres.follow.schema.description import Description
 from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.status import Omission
@@ -45,6 +46,7 @@ class Objects:
 
     def update(self, relations: Mapping[int, Relation], tables: Followed, failed: Set[int]) -> list[Omission]:
         """Return the omissions after the update. The problems of ``failed`` tables are reported elsewhere."""
+        self._update_row_security(relations, tables.current)
         relations = with_unions(relations)
         relations = follow_computed_enums(
             self._link, self._mapper, self._mirror, relations, tables.published.values()
@@ -56,6 +58,7 @@ class Objects:
                 self._record_keys(each, tables.current, frozenset())
         self._commit_descriptions()
         reasons, current = self.views.update(relations, tables), tables.current
+        self.views.functions.record()  # A new view can read further settings.
         self.gaps.update(relations, current.values(), {*tables.new, *failed})
         found = [Omission(KINDS[x.kind], str(x), reason) for x, reason in reasons.items() if x.oid >= 0]
         of_tables = {-view.oid: reason for view, reason in reasons.items() if view.oid < 0}
@@ -83,6 +86,21 @@ class Objects:
                 found.append(Omission("table", str(each), "it is not in the publication"))
         return found + self._commit_descriptions() + self.views.functions.omissions()
 
+    def secure(self, relations: Mapping[int, Relation], names: Mapping[int, str]) -> None:
+        """Add the marks of row-level security. ``names`` are those of the stored tables, by OID."""
+        if marks := read_marks(self._link, relations):
+            stored = [*names.items(), *self._view_names()]
+            self._mirror.entries.set_row_security({name: marks[oid] for oid, name in stored if oid in marks})
+
+    def _update_row_security(self, relations: Mapping[int, Relation], current: Mapping[int, Table]) -> None:
+        """Also remove marks. A table that is not current keeps its own, since it has old rows."""
+        marks = self.views.row_security = read_marks(self._link, relations)
+        stored = [*((oid, each.stored_name) for oid, each in current.items()), *self._view_names()]
+        self._mirror.entries.set_row_security({x: marks.get(oid) for oid, x in stored if oid in relations})
+
+    def _view_names(self) -> list[tuple[int, str]]:
+        return [(oid_of(version), name) for name, version in self._mirror.entries.views().items()]
+
     def record_definitions(
         self, relations: Mapping[int, Relation], published: Mapping[int, Table]
     ) -> dict[int, Relation]:
@@ -92,10 +110,9 @@ class Objects:
             table, relation = published[oid], relations[oid]
             if missing := set(relation.columns) - {each.name for each in table.columns}:
                 unpublished[table.stored_name] = tuple(sorted(missing))
-        secured = tuple(sorted(each.stored_name for each in relations.values() if each.has_policy))
-        objects = replace(read_objects(self._link), unpublished_columns=unpublished, secured_tables=secured)
-        uses = read_uses(self._link, has_policies=bool(secured))
-        self.views.warnings = uses.of_relations
+        objects = replace(read_objects(self._link), unpublished_columns=unpublished)
+        uses = read_uses(self._link)
+        self.views.differences = uses.of_relations
         return self.views.functions.update(relations, objects, uses.of_functions)
 
     def _describe_view(self, view: Relation) -> list[Omission]:
@@ -151,9 +168,7 @@ class Objects:
 
     def _omissions_of(self, relation: Relation, table: Table) -> Iterator[Omission]:
         if relation.has_policy:
-            yield Omission(
-                "row security", str(table), "a role that can read the table here reads all its rows"
-            )
+            yield Omission("row security", str(table), "a role needs a grant, and then reads all its rows")
         if table.filter_oid is not None:
             yield Omission("rows", str(table), "the publication has a row filter")
         if table.nullable_identity:

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import quoted
 from crescando_postgres.follow.connection.driver import Link
+from crescando_postgres.follow.definitions.absences import lacking
 from crescando_postgres.follow.definitions.publication import HAS_OPAQUE_KEY, HASHED_FORMS, Table
-from crescando_postgres.follow.definitions.relations import Relation
+from crescando_postgres.follow.definitions.relations import Relation, leaves
 from crescando_postgres.follow.problems import LockedError
 from crescando_postgres.follow.schema.bounds import doubtful_partitions
 from crescando_postgres.follow.schema.records import digest
@@ -46,13 +47,14 @@ def partitions_as_views(relations: Mapping[int, Relation], tables: Iterable[Tabl
             doubt = f"may have other rows than on the source, because {_UNKNOWN_KEY}; query {table} instead"
             for partition, version in _descendants(relations[table.oid], "", relations):
                 if partition.oid in known:
+                    absent = [relations[x].absence for x in leaves(partition, relations) if x in relations]
                     views[partition.oid] = replace(
                         partition,
                         kind="v",
                         version=version,
                         needs=(table.oid,),
                         is_partition=True,
-                        gap=doubt if partition.oid in doubtful else "",
+                        gap=doubt if partition.oid in doubtful else lacking(list(filter(None, absent))),
                     )
     return views
 

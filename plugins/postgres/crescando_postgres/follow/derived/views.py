@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import quoted
-from crescando.catalog.names import GENERATED_VIEW, INVOKER, Namespace
+from crescando.catalog.names import GENERATED_VIEW, INVOKER, SOURCE_CAVEATS, Namespace
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import (
     DOMAINS_SETTING,
@@ -27,6 +27,7 @@ from crescando.catalog.sources import (
     Gap,
     SessionDefaults,
     generated_view,
+    with_option,
 )
 from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, RefusedError, StatementError
@@ -48,6 +49,9 @@ from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.records import digest
 
 _log = get_logger(__name__)
+
+_FORMAT = 2
+"""A part of each view's version. Raising it replaces the stored views, so that they get new `Caveats`."""
 
 
 class _OmittedError(Exception):
@@ -110,8 +114,10 @@ class Views:
         self._own: dict[str, _Version] = {}
         self.generated = GeneratedColumns(link, self._obstacle)
         self.functions = Functions(store, mirror, link)
-        self.warnings: Mapping[int, Sequence[str]] = {}
+        self.differences: Mapping[int, Sequence[str]] = {}
         """See `StoredUses.of_relations`."""
+        self.row_security: Mapping[int, str] = {}
+        """See `read_marks`."""
         self._context: list[object] = []
 
     def update(self, relations: Mapping[int, Relation], tables: Followed) -> dict[Relation, str]:
@@ -287,8 +293,8 @@ class Views:
         # A partitioned table computes the generated columns of its partitions.
         table = tables.published.get(-view.oid)
         owners = [oid for oid, _ in table.files] if table else [abs(view.oid)]
-        warnings = sorted({each for oid in owners for each in self.warnings.get(oid, ())})
-        extra = filter(None, (collations, warnings, self._context))
+        differences = sorted({each for oid in owners for each in self.differences.get(oid, ())})
+        extra = collations, differences, self._context, _FORMAT
         version = _Version(view.oid, tuple(columns), digest(*facts, meanings, computed, settings, *extra))
         if self._own.get(view.stored_name) == version:
             return None
@@ -315,12 +321,16 @@ class Views:
             if isinstance(error, StatementError):
                 self._refusals[view.oid] = version, reason
             raise _OmittedError(reason) from None
+        caveats = Caveats.of(definition)
+        caveats.differences.update(differences)
+        if view.is_partition:  # Its own gap names the missing partitions that concern it.
+            caveats.without_children.add(catalog[sources[0].stored_name].stable_id)
         # A function reads with the privileges of the current role, even within a view.
         is_invoker, of_functions = view.has_option(INVOKER[0]), self.functions.reads.get(view.oid, set())
         of_owner = [each.stored_name for each in sources if each.oid not in of_functions]
         return ArrivingView(
             view.stored_name,
-            Caveats(set(warnings)).added_to(definition),
+            with_option(definition, SOURCE_CAVEATS, caveats.encode()),
             version.encode(),
             is_table=view.kind == "p" or view.is_partition,
             key=key,
@@ -329,6 +339,7 @@ class Views:
             collations=collations,
             description=PARTITIONED if view.has_partitions else "",
             gap=Gap(view.gap, 0) if view.gap else None,
+            row_security=self.row_security.get(view.oid),
         )
 
     def _generated_collations(self, table: Table) -> dict[str, str]:
@@ -397,8 +408,6 @@ def _sources(
         if oid not in available or oid not in relations:
             name = relations.get(oid, "a sequence or a system relation")
             raise _OmittedError(f"it needs {name}, which is not followed{_fix_for(oid, relations, tables)}")
-        if oid in tables.current and tables.current[oid].has_children:
-            raise _OmittedError(f"it needs {relations[oid]}, which lacks the rows of its child tables")
     return [relations[oid] for oid in needs]
 
 

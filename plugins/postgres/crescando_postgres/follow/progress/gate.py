@@ -82,7 +82,7 @@ def ignored_settings(settings: Mapping[str, str], role: str) -> dict[str, str]:
 
 
 class Sources(NamedTuple):
-    """The publications that a statement reads, and why its result can differ.
+    """The publications that a statement reads, and the warnings about its tables that are behind.
 
     `behind` has its stalled tables and incomplete views, each with the Unix time since when, or 0.
     """
@@ -99,30 +99,24 @@ class Sources(NamedTuple):
 
 
 def sources_read(
-    catalog: Mapping[str, crescando.TableSchema],
-    used: Iterable[crescando.TableSchema | None],
-    doubts: Iterable[str] = (),
+    catalog: Mapping[str, crescando.TableSchema], used: Iterable[crescando.TableSchema | None]
 ) -> Sources:
-    """Return the `Sources` of a statement that uses some entries, and has `doubts` of its binder."""
+    """Return the `Sources` of a statement that uses some entries."""
     named = [each for each in used if each is not None and (each.options or each.view)]
-    # By message, since the doubts can include the gaps.
-    warnings = {each: PgError("01000", each, severity="WARNING") for each in doubts}
     if not named:
-        return Sources((), (), list(warnings.values()))
+        return Sources((), (), [])
     tables = {each.name: each for each in (*named, *map(catalog.__getitem__, sources_of(catalog, named)))}
-    publications, behind = tuple({each.followed for each in tables.values()} - {""}), []
+    publications, behind, warnings = tuple({each.followed for each in tables.values()} - {""}), [], []
     for name, entry in tables.items() if publications else ():
         subject = f'{entry.kind} "{name}"'
         if entry.stalled_at:
             message = f"{subject} is behind its source"
-            warnings[message] = PgError("01000", message, hint=HINT, severity="WARNING")
+            warnings.append(PgError("01000", message, hint=HINT, severity="WARNING"))
             behind.append((message, 0.0))
-        elif gap := gap_of(entry):
-            message = f"{subject} {gap.reason}"
-            warnings[message] = PgError("01000", message, severity="WARNING")
-            if gap.since:
-                behind.append((f"{subject} lacks rows of its source", gap.since))
-    return Sources(publications, tuple(behind), list(warnings.values()))
+        elif (gap := gap_of(entry)) and gap.since:
+            warnings.append(PgError("01000", f"{subject} {gap.reason}", severity="WARNING"))
+            behind.append((f"{subject} lacks rows of its source", gap.since))
+    return Sources(publications, tuple(behind), warnings)
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """Decide whether the store evaluates the bounds of a partition exactly as the source does.
 
-Only the listed types, expressions and collations are accepted. For any other key, the view of a partition has
-a warning, and its removal causes a new copy of the table.
+Only the listed types, expressions and collations are accepted. For any other key, the view of a partition is
+refused, and its removal causes a new copy of the table.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _CASE_FUNCTIONS = frozenset(("lower", "upper"))
 def doubtful_partitions(table: Table) -> set[int]:
     """Return the partitions, at any depth, whose views may select other rows than the source has in them.
 
-    A statement itself warns of a column's collation if this host lacks it or has other rules.
+    A statement is refused anyway if this host lacks a column's collation or has other rules.
     """
     return {oid for part in table.key_parts if not _is_known(part, table) for oid in part.partitions}
 

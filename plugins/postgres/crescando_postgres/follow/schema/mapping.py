@@ -8,8 +8,16 @@ from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
-from crescando.catalog.names import COLLATION, RESTORED, SOURCE_DESCRIPTION, SOURCE_VIEW, Namespace
-from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap
+from crescando.catalog.names import (
+    COLLATION,
+    RESTORED,
+    ROW_SECURITY,
+    SECURED,
+    SOURCE_DESCRIPTION,
+    SOURCE_VIEW,
+    Namespace,
+)
+from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap, with_option
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.common.logs import get_logger
 from crescando.datatypes import POSTGRES
@@ -162,6 +170,8 @@ class Mapper:
             table.key,
             options=((COLLATION, self.collations.name(table.collation)), *described),
         )
+        if table.is_secured:
+            schema = with_option(schema, ROW_SECURITY, SECURED)
         if table.gap:
             self.notice(f"table {table} {table.gap}")
             schema = with_gap(schema, Gap(table.gap, 0))

@@ -160,7 +160,7 @@ def _omission(name: str, value: str) -> Omission:
     if name == "datestyle":
         reason = f"dates are printed in the format ISO, not as {value}; use to_char for another"
     else:
-        reason = f"it is {ASSUMED[name]} here, not {value}; a statement that depends on it has a warning"
+        reason = f"it is {ASSUMED[name]} here, not {value}; a statement that depends on it fails"
     return Omission("setting", name, reason)
 
 
