@@ -2,7 +2,7 @@
 
 Keys use the P-256 curve. The CA key never leaves the directory. A node needs only its own file, which
 contains its key, its certificate and the trusted CA. Certificates identify processes as
-``crescando://<cluster>/<role>/<node>``. They are short-lived, and running processes reload them.
+``crescando://<cluster>/<role>/<node>``. By default they expire with the CA. Running processes reload them.
 
 Replacing the CA takes three steps, because every node must trust the new CA before it sees a
 certificate signed by it: trust both, sign with the new one, then trust only the new one. Each step is
@@ -29,12 +29,21 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from crescando.common.clock import time
+from crescando.common.paths import local_path
 from crescando.errors import CredentialsError
 from crescando.protocol.authorization import ROLES
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import REVOKED_FILE, FileCredentials, check_private
 from crescando.transport.handshake import CLUSTER
-from crescando.transport.identity import ADMINISTRATOR, MEMBER, SCHEME, Identity, identity_of, is_name
+from crescando.transport.identity import (
+    ADMINISTRATOR,
+    EXPIRY_S,
+    MEMBER,
+    SCHEME,
+    Identity,
+    identity_of,
+    is_name,
+)
 
 AUTHORITY_FILE = "authority.pem"
 AUTHORITY_KEY_FILE = "authority.key.pem"
@@ -50,8 +59,10 @@ _OWN_FILES = frozenset(
     {AUTHORITY_FILE, AUTHORITY_KEY_FILE, NEXT_FILE, NEXT_KEY_FILE, FORMER_FILE, STEP_FILE, REVOKED_FILE}
 )
 
-NODE_LIFETIME = datetime.timedelta(days=30)
 AUTHORITY_LIFETIME = datetime.timedelta(days=5 * 365)
+
+_FORMER_LIFETIME = datetime.timedelta(days=30)
+"""The default up to version 0.8.0, whose certificates have no subject key identifier."""
 
 SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, to allow for clock skew between hosts."""
@@ -77,7 +88,12 @@ class Finding:
     fault : str
         Why peers would reject the file and how to fix it; empty if it is valid.
     is_due : bool
-        Whether less than half of the validity period remains.
+        Whether it should be renewed: it expires before its CA, and either less than half of its `lifetime`
+        remains or it has none.
+    lifetime : timedelta or None
+        The validity period that was chosen for it, which a renewal keeps. None stands for that of the CA.
+    expires_with_authority : bool
+        Whether only a new CA can extend it.
     """
 
     path: Path
@@ -87,6 +103,13 @@ class Finding:
     serial: str = ""
     fault: str = ""
     is_due: bool = False
+    lifetime: datetime.timedelta | None = None
+    expires_with_authority: bool = False
+
+    @property
+    def expires_soon(self) -> bool:
+        """Whether less than three months remain."""
+        return self.expires is not None and _is_soon(self.expires)
 
 
 class Authority:
@@ -104,7 +127,7 @@ class Authority:
     """
 
     def __init__(self, folder: Path | str) -> None:
-        self.folder = Path(folder)
+        self.folder = local_path(folder, "the certificate directory")
         key_path = self.folder / AUTHORITY_KEY_FILE
         if not key_path.exists():
             raise CredentialsError(str(key_path), "CA key not found; run: crescando certs init")
@@ -131,6 +154,16 @@ class Authority:
         self._key = key
         self.cluster = _cluster_of(self._certificate, path)
 
+    @property
+    def expires(self) -> datetime.datetime:
+        """When the CA expires, in UTC."""
+        return self._certificate.not_valid_after_utc
+
+    @property
+    def expires_soon(self) -> bool:
+        """Whether less than three months remain."""
+        return _is_soon(self.expires)
+
     @classmethod
     def create(
         cls,
@@ -146,7 +179,7 @@ class Authority:
         CredentialsError
             If a CA already exists or the cluster name is invalid.
         """
-        folder = Path(folder)
+        folder = local_path(folder, "the certificate directory")
         if not is_name(cluster):
             raise CredentialsError(
                 repr(cluster), "a cluster name must consist of letters, digits, dots, hyphens and underscores"
@@ -165,7 +198,7 @@ class Authority:
         self,
         *names: str,
         path: Path | str | None = None,
-        lifetime: datetime.timedelta = NODE_LIFETIME,
+        lifetime: datetime.timedelta | None = None,
         begins: datetime.datetime | None = None,
     ) -> Path:
         """Write a certificate file with a new key, replacing any existing file, and return its path.
@@ -177,15 +210,15 @@ class Authority:
             client to administer the cluster.
         path : path, optional
             Output file. Defaults to ``role-node.pem`` for the first name, in the CA directory.
-        lifetime : timedelta
-            Validity period; it never extends past the expiry of the CA.
+        lifetime : timedelta, optional
+            Validity period. It ends with that of the CA by default, and never later.
         begins : datetime, optional
             Start of the validity period. Defaults to now.
 
         Raises
         ------
         CredentialsError
-            If a name is invalid or the file cannot be written.
+            If a name is invalid, the CA has expired or the file cannot be written.
         """
         identities = [self._identity(name) for name in names]
         if not identities:
@@ -197,12 +230,18 @@ class Authority:
                     f"admin/{right.node} is a privilege, not a process; also specify client/{right.node}",
                 )
         first = identities[0]
-        target = Path(path) if path is not None else self.folder / f"{first.role}-{first.node}.pem"
+        default = self.folder / f"{first.role}-{first.node}.pem"
+        target = default if path is None else local_path(path, "the certificate file")
         if target.name in _OWN_FILES:
             raise CredentialsError(str(target), "this file name is reserved for the CA; choose another")
-        key = ec.generate_private_key(ec.SECP256R1())
         start = begins or _now()
-        end = min(start + lifetime, self._certificate.not_valid_after_utc)
+        if start >= self.expires:
+            raise CredentialsError(
+                str(self.folder),
+                f"the CA expired on {self.expires:%Y-%m-%d}; run: crescando certs rotate --authority",
+            )
+        end = self.expires if lifetime is None else min(start + lifetime, self.expires)
+        key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name(
             [
                 x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster),
@@ -216,6 +255,7 @@ class Authority:
             .add_extension(x509.SubjectAlternativeName(uris), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs_certificates=False), critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .add_extension(
                 x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
                 critical=False,
@@ -230,10 +270,10 @@ class Authority:
         write_private(target, b"".join(parts))
         return target
 
-    def ensure(self, *names: str, lifetime: datetime.timedelta = NODE_LIFETIME) -> Path:
+    def ensure(self, *names: str, lifetime: datetime.timedelta | None = None) -> Path:
         """Return a node's certificate file, issuing it if it is missing, unusable or due for renewal.
 
-        An existing administrator privilege is preserved.
+        An existing administrator privilege is preserved, and so is a chosen lifetime unless one is given.
         """
         first = self._identity(names[0])
         path = self.folder / f"{first.role}-{first.node}.pem"
@@ -242,22 +282,25 @@ class Authority:
             right = f"{ADMINISTRATOR}/{first.node}"
             if first.role == "client" and right in finding.names and right not in names:
                 names = (*names, right)
-            if not finding.fault and not finding.is_due and finding.names == names:
+            # A renewal can wait if the directory is mounted read-only.
+            is_due = finding.is_due and os.access(self.folder, os.W_OK)
+            if not finding.fault and not is_due and finding.names == names:
                 return path
+            lifetime = lifetime or finding.lifetime
         return self.issue(*names, lifetime=lifetime)
 
     def rotate(self, *, is_forced: bool = False) -> list[Path]:
         """Renew the certificates that are due, or all if ``is_forced``, and return their paths.
 
-        Names and lifetimes are preserved. Unreadable files are skipped; `check` reports them.
+        Names and chosen lifetimes are preserved. Unreadable files are skipped; `check` reports them.
         """
         renewed = []
         for path in node_files(self.folder):
             found = check(path)
-            if found.begins is None or found.expires is None or not found.names:
+            if not found.names:
                 continue
             if is_forced or found.is_due:
-                self.issue(*found.names, path=path, lifetime=found.expires - found.begins - SKEW)
+                self.issue(*found.names, path=path, lifetime=found.lifetime)
                 renewed.append(path)
         return renewed
 
@@ -265,7 +308,7 @@ class Authority:
         """Run the next of the three steps that replace the CA, and reissue all certificate files.
 
         Distribute the files to every node before the next step. If a step was interrupted, this call
-        only completes that step.
+        only completes that step. An expired CA is of no use to any node, so it is replaced in one call.
 
         Returns
         -------
@@ -274,18 +317,26 @@ class Authority:
         """
         folder = self.folder
         with _locked(folder):
-            step = _interrupted_step(folder) or _next_step(folder)
-            write_private(folder / STEP_FILE, step.encode())
-            if step == ANNOUNCED and not _has_next_authority(folder):
-                _write_authority(folder / NEXT_FILE, folder / NEXT_KEY_FILE, self.cluster, lifetime)
-            elif step == REPLACED:
-                _replace_authority(folder)
-            elif step == FINISHED:
-                (folder / FORMER_FILE).unlink(missing_ok=True)
             self._load()
+            has_expired = self.expires <= _now()
+            step = _interrupted_step(folder) or _next_step(folder)
+            self._run_step(step, lifetime)
+            while has_expired and step != FINISHED:
+                self._run_step(step := _next_step(folder), lifetime)
             self.rotate(is_forced=True)
             (folder / STEP_FILE).unlink()
         return step
+
+    def _run_step(self, step: str, lifetime: datetime.timedelta) -> None:
+        folder = self.folder
+        write_private(folder / STEP_FILE, step.encode())
+        if step == ANNOUNCED and not _has_next_authority(folder):
+            _write_authority(folder / NEXT_FILE, folder / NEXT_KEY_FILE, self.cluster, lifetime)
+        elif step == REPLACED:
+            _replace_authority(folder)
+        elif step == FINISHED:
+            (folder / FORMER_FILE).unlink(missing_ok=True)
+        self._load()
 
     def _trusted(self) -> bytes:
         """Return the PEM certificates of the CAs that nodes must trust now."""
@@ -383,7 +434,7 @@ def node_files(folder: Path) -> list[Path]:
 def check(path: Path) -> Finding:
     """Report the contents of a certificate file and whether peers would accept it."""
     try:
-        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        certificate, *authorities = x509.load_pem_x509_certificates(path.read_bytes())
         names = _identities_of(certificate)
     except (OSError, ValueError) as error:
         return Finding(path, fault=f"cannot read a certificate: {error_message(error)}")
@@ -393,7 +444,9 @@ def check(path: Path) -> Finding:
     except CredentialsError as error:
         fault = error.fault
     begins, expires = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    left = expires - _now()
+    is_last = any(x.subject == certificate.issuer and x.not_valid_after_utc <= expires for x in authorities)
+    lifetime = None if is_last or _has_former_default(certificate) else expires - begins - SKEW
+    is_aged = expires - _now() < RENEWAL_FRACTION * (expires - begins)
     return Finding(
         path=path,
         names=tuple(f"{identity.role}/{identity.node}" for identity in names),
@@ -401,8 +454,16 @@ def check(path: Path) -> Finding:
         expires=expires,
         serial=f"{certificate.serial_number:x}",
         fault=fault,
-        is_due=left < RENEWAL_FRACTION * (expires - begins),
+        is_due=not is_last and (lifetime is None or is_aged),
+        lifetime=lifetime,
+        expires_with_authority=is_last,
     )
+
+
+def _has_former_default(certificate: x509.Certificate) -> bool:
+    lifetime = certificate.not_valid_after_utc - certificate.not_valid_before_utc - SKEW
+    has_identifier = any(isinstance(x.value, x509.SubjectKeyIdentifier) for x in certificate.extensions)
+    return lifetime == _FORMER_LIFETIME and not has_identifier
 
 
 def write_private(path: Path, data: bytes) -> None:
@@ -520,6 +581,10 @@ def _cluster_of(certificate: x509.Certificate, path: Path) -> str:
     if len(named) != 1 or not is_name(named[0]):
         raise CredentialsError(str(path), "not the CA certificate of a cluster; run: crescando certs init")
     return named[0]
+
+
+def _is_soon(expires: datetime.datetime) -> bool:
+    return (expires - _now()).total_seconds() < EXPIRY_S
 
 
 def _now() -> datetime.datetime:

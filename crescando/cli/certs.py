@@ -5,13 +5,14 @@ from __future__ import annotations
 import argparse
 import datetime
 import json
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from crescando.errors import SpecError
 
 if TYPE_CHECKING:
-    from crescando.certificates import Finding
+    from crescando.certificates import Authority, Finding
 
 DEFAULT_DIR = Path("certs")
 
@@ -56,7 +57,10 @@ def register(commands: Any) -> None:
         "--admin", action="store_true", help="allow the named clients to administer the cluster"
     )
     issue.add_argument(
-        "--days", type=float, default=None, help="validity period in days, at most 3650 (default: 30)"
+        "--days",
+        type=float,
+        default=None,
+        help="validity period in days, at most 3650 (default: until the CA expires)",
     )
     issue.set_defaults(run=_issue)
 
@@ -68,9 +72,7 @@ def register(commands: Any) -> None:
     )
     check.set_defaults(run=_check)
 
-    rotate = actions.add_parser(
-        "rotate", parents=[common], help="renew certificates that are past half of their validity period"
-    )
+    rotate = actions.add_parser("rotate", parents=[common], help="renew the certificates that are due")
     rotate.add_argument("--all", action="store_true", help="renew all certificates regardless of age")
     rotate.add_argument(
         "--authority",
@@ -105,13 +107,13 @@ def _init(args: argparse.Namespace) -> int:
 def _issue(args: argparse.Namespace) -> int:
     certificates = _certificates()
     authority = certificates.Authority(args.dir)
-    options = {} if args.days is None else {"lifetime": datetime.timedelta(days=checked_days(args.days))}
+    lifetime = lifetime_of(args.days)
     names = [certificates.with_right(name) if args.admin else (name,) for name in args.names]
     if args.together is not None:
         together = [name for each in names for name in each]
-        issued = {authority.issue(*together, path=args.together, **options): ", ".join(together)}
+        issued = {authority.issue(*together, path=args.together, lifetime=lifetime): ", ".join(together)}
     else:
-        issued = {authority.issue(*each, **options): ", ".join(each) for each in names}
+        issued = {authority.issue(*each, lifetime=lifetime): ", ".join(each) for each in names}
     _print_result(
         args,
         {"issued": list(map(str, issued))},
@@ -120,11 +122,13 @@ def _issue(args: argparse.Namespace) -> int:
     return 0
 
 
-def checked_days(days: float) -> float:
+def lifetime_of(days: float | None) -> datetime.timedelta | None:
     """Return the value of ``--days``, or raise `SpecError`."""
+    if days is None:
+        return None
     if not 0 < days <= 3650:
         raise SpecError(f"--days must be greater than 0 and at most 3650, not {days:g}")
-    return days
+    return datetime.timedelta(days=days)
 
 
 def _check(args: argparse.Namespace) -> int:
@@ -153,6 +157,8 @@ def _to_line(finding: Finding) -> str:
     if finding.fault:
         return f"{finding.path}: {names}: {finding.fault}"
     due = "; due for renewal, run: crescando certs rotate" if finding.is_due else ""
+    if finding.expires_with_authority and finding.expires_soon:
+        due = "; its CA expires then, run: crescando certs rotate --authority"
     return f"{finding.path}: {names}, valid until {finding.expires:%Y-%m-%d %H:%M} UTC{due}"
 
 
@@ -164,6 +170,8 @@ _STEPS = {
     "finished": "step 3 of 3: the files trust only the new CA; distribute them",
 }
 
+_DISTRIBUTION = "to distribute them to host folders, run: crescando hosts renew"
+
 
 def _rotate(args: argparse.Namespace) -> int:
     """Renew the certificates that are due; with ``--authority``, run the next step of replacing the CA."""
@@ -171,15 +179,25 @@ def _rotate(args: argparse.Namespace) -> int:
     authority = certificates.Authority(args.dir)
     if args.authority:
         step = authority.rotate_authority()
-        _print_result(args, {"step": step}, _STEPS[step])
+        _print_result(args, {"step": step}, _STEPS[step], _DISTRIBUTION)
         return 0
     renewed = authority.rotate(is_forced=args.all)
+    if authority.expires_soon:
+        print(f"warning: {expiry_warning(authority)}", file=sys.stderr)
     _print_result(
         args,
         {"renewed": list(map(str, renewed))},
         *(map(str, renewed) if renewed else ["no certificates are due for renewal"]),
     )
     return 0
+
+
+def expiry_warning(authority: Authority) -> str:
+    """Return the advice for a CA that expires soon."""
+    return (
+        f"no certificate outlasts the CA, which expires on {authority.expires:%Y-%m-%d}; replace it with: "
+        "crescando certs rotate --authority"
+    )
 
 
 def _print_result(args: argparse.Namespace, record: dict[str, object], *lines: str) -> None:

@@ -8,7 +8,6 @@ extend their deny-lists.
 from __future__ import annotations
 
 import argparse
-import datetime
 import json
 import sys
 import time
@@ -17,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from crescando.certificates import AUTHORITY_KEY_FILE, Authority
-from crescando.cli.certs import checked_days
+from crescando.cli.certs import expiry_warning, lifetime_of
 from crescando.cli.clusters import ADMIN, connected
 from crescando.cli.elastic import await_move
 from crescando.cli.growth import assign_rows, await_member
@@ -53,7 +52,7 @@ def _init(args: argparse.Namespace) -> None:
         if hosts.count(host) > 1:
             raise SpecError(f"{host} is named twice; name each host once")
     check_reachable(hosts)
-    checked_days(args.days)
+    lifetime_of(args.days)
     for path in (args.file, HOSTS_ROOT):
         if path.exists():
             raise SpecError(
@@ -108,7 +107,7 @@ def _replace(args: argparse.Namespace) -> None:
         )
     entries = [replace(entry, host=new) if entry in moving else entry for entry in found.file.entries]
     check_reachable([entry.host for entry in entries])
-    checked_days(args.days)
+    lifetime_of(args.days)
     _authority(file)
     # Revocation cuts the host off, so it could no longer hand its rows over.
     health = fetch_health(found.file, client_credentials(file.certificates, ADMIN))
@@ -215,7 +214,7 @@ def _promote_standby(cluster: RemoteCluster, node: str, successors: list[str]) -
 
 
 def _renew(args: argparse.Namespace) -> None:
-    checked_days(args.days)
+    lifetime_of(args.days)
     file, found = _survey(args.file, needs_roster=False)
     check_reachable(found.file.hosts)
     for host in map(checked_host, args.revoke):
@@ -277,14 +276,17 @@ def _write(
     file: ClusterFile, entries: Iterable[NodeEntry], hosts: Sequence[str], args: argparse.Namespace
 ) -> ClusterFile:
     """Write the folders of some hosts and the operator's file, for a cluster with these nodes."""
-    source, lifetime = listing(file, entries), datetime.timedelta(days=checked_days(args.days))
+    source, lifetime = listing(file, entries), lifetime_of(args.days)
     changed, authority = parse_cluster_file(file.path, source), _authority(file)
     for host in hosts:
         folder = write_folder(changed, source, host, authority, lifetime)
         nodes = [entry.node for entry in changed.entries if entry.host == host]
         record = {"host": host, "folder": str(folder), "nodes": nodes}
         print(json.dumps(record) if args.json else f"{folder}: {', '.join(nodes)}", flush=True)
-    _note(f"the certificates expire in {args.days:g} days; before then, run: crescando hosts renew")
+    if lifetime is not None:
+        _note(f"the certificates expire in {args.days:g} days; before then, run: crescando hosts renew")
+    if authority.expires_soon:
+        _note(f"warning: {expiry_warning(authority)}")
     return rewrite(file, source)
 
 

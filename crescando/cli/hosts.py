@@ -66,7 +66,9 @@ def register(commands: Any) -> None:
 
     for command in (init, add, replace, renew):
         command.add_argument(
-            "--days", type=float, default=30, help="validity of the certificates, at most 3650 (default: 30)"
+            "--days",
+            type=float,
+            help="validity of the certificates, at most 3650 (default: until the authority expires)",
         )
     for command in (add, remove):
         command.add_argument(

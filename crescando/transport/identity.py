@@ -22,6 +22,9 @@ ADMINISTRATOR = "admin"
 MEMBER = "member"
 """The role of a participant in group messaging. No process of a store accepts it as a peer."""
 
+EXPIRY_S = 92 * 86_400.0
+"""Certificates are reported this long before they expire: three months."""
+
 NAME_CHARACTERS_MAX = 63
 
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX - 1}}}")
@@ -73,8 +76,8 @@ class Certificate:
     malformed: tuple[str, ...] = ()
 
     def is_aging(self, today_s: float) -> bool:
-        """Return whether renewal is due: less than a quarter of the validity period remains."""
-        return self.expires_s - today_s < (self.expires_s - self.begins_s) / 4
+        """Return whether renewal is due: less than `EXPIRY_S` and a quarter of the validity remain."""
+        return self.expires_s - today_s < min(EXPIRY_S, (self.expires_s - self.begins_s) / 4)
 
     def fault_of(self, cluster: str, process: ProcessId) -> str:
         """Return why this certificate does not authenticate a process, or an empty string."""

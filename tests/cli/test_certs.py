@@ -17,12 +17,14 @@ from tests.scale import full_only, scaled
 
 pytest.importorskip("cryptography")
 
-from crescando.certificates import NODE_LIFETIME, Authority, check
+from crescando.certificates import Authority, check
 from crescando.cli.main import main
 from crescando.errors import CredentialsError
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
+
+MONTH = datetime.timedelta(days=30)
 
 
 @pytest.fixture
@@ -93,7 +95,7 @@ def test_check_tells_what_is_there_and_what_is_of_no_use(
 ) -> None:
     authority = Authority(folder)
     long_ago = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=20)
-    authority.issue("storage/aging", begins=long_ago)
+    authority.issue("storage/aging", begins=long_ago, lifetime=MONTH)
     authority.issue("storage/dead", begins=long_ago, lifetime=datetime.timedelta(days=1))
     (folder / "broken.pem").write_text("no certificate")
 
@@ -119,7 +121,7 @@ def test_good_files_end_with_0_and_a_line_each(folder: Path, capsys: pytest.Capt
 def test_rotate_renews_what_is_past_half_its_life(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     authority = Authority(folder)
     long_ago = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=20)
-    aging = authority.issue("storage/s0", "super/u0", begins=long_ago)
+    aging = authority.issue("storage/s0", "super/u0", begins=long_ago, lifetime=MONTH)
     before = check(aging), check(folder / "client-admin.pem")
 
     assert said(capsys, "rotate", "--dir", str(folder)) == {"renewed": [str(aging)]}
@@ -130,7 +132,7 @@ def test_rotate_renews_what_is_past_half_its_life(folder: Path, capsys: pytest.C
     assert not after[0].is_due
     assert after[0].expires is not None
     assert after[0].begins is not None
-    assert abs(after[0].expires - after[0].begins - NODE_LIFETIME) < datetime.timedelta(hours=1)
+    assert abs(after[0].expires - after[0].begins - MONTH) < datetime.timedelta(hours=1)
     assert after[1] == before[1]
     assert said(capsys, "rotate", "--dir", str(folder)) == {"renewed": []}
     assert len(said(capsys, "rotate", "--dir", str(folder), "--all")["renewed"]) == 2

@@ -241,8 +241,10 @@ def test_node_that_stopped_in_order_counts_unless_a_write_followed(found, is_wri
 def test_status_names_the_cause_and_the_command(found):
     site = found()
     now_s = site.machines["s1"].node.describe().now_s
-    assert not reports(site, certificate_expires_s=now_s + 8 * 86_400, disk_free_bytes=2, disk_total_bytes=10)
-    assert "hosts renew" in reports(site, certificate_expires_s=now_s + 6 * 86_400)["certificates_expiring"]
+    assert not reports(
+        site, certificate_expires_s=now_s + 93 * 86_400, disk_free_bytes=2, disk_total_bytes=10
+    )
+    assert "hosts renew" in reports(site, certificate_expires_s=now_s + 91 * 86_400)["certificates_expiring"]
     assert "s1 on db1" in reports(site, disk_free_bytes=1, disk_total_bytes=20)["disk_short"]
     assert "hosts replace db1" in reports(site, disk_fault="I/O error")["disk_failing"]
     assert "db2:7421" in reports(site, unreachable={"s2": "No route to host"})["link_blocked"]

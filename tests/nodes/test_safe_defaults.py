@@ -1,4 +1,4 @@
-"""The defaults of ``data_dir`` and ``min_replicas``, for new clusters and for those that began with others."""
+"""The defaults of ``data_dir`` and ``min_replicas``, for new clusters and those that began with others."""
 
 import json
 from pathlib import Path

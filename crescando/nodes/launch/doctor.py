@@ -6,7 +6,6 @@ that cannot be made is reported too. Files and ports of other hosts must be chec
 
 from __future__ import annotations
 
-import datetime
 import errno
 import importlib.util
 import os
@@ -46,8 +45,6 @@ FILES_MIN = 4096
 
 SKEW_MAX_S = 2.0
 """Tolerated clock skew. Clocks matter only for certificate validity and for comparing logs."""
-
-EXPIRES_SOON = datetime.timedelta(days=3)
 
 JAVA_MIN = 17
 """The oldest version that Spark supports."""
@@ -301,7 +298,6 @@ def _check_certificates(file: ClusterFile, responding: set[str]) -> Iterator[Che
     has_authority = (folder / AUTHORITY_KEY_FILE).exists()
     n_good = 0
     elsewhere = []
-    now = datetime.datetime.now(datetime.UTC)
     for entry in file.entries:
         path = certificate_path(folder, entry.role, entry.node)
         if not path.exists():
@@ -321,21 +317,36 @@ def _check_certificates(file: ClusterFile, responding: set[str]) -> Iterator[Che
             yield CheckResult(
                 what, "fault", f"{path} is valid only for {', '.join(found.names)}", f"run: {together}"
             )
-        elif found.expires is not None and found.expires - now < EXPIRES_SOON:
-            yield CheckResult(
-                what,
-                "warning",
-                f"{path} expires at {found.expires:%Y-%m-%d %H:%M} UTC",
-                RENEWAL_HINT if file.host else f"run: crescando certs rotate --dir {folder}",
-            )
-        else:
+        elif not found.expires_soon:
             n_good += 1
+    yield from _check_expiry(file)
     if n_good:
         yield CheckResult(what, "good", f"{n_good} valid node certificates in {folder}")
     if elsewhere:
         yield CheckResult(what, "good", f"not checked for nodes on other hosts: {', '.join(elsewhere)}")
     elif has_authority:
         yield CheckResult(what, "good", f"the CA is in {folder}; node certificates are issued at startup")
+
+
+def _check_expiry(file: ClusterFile) -> Iterator[CheckResult]:
+    """Report the certificates of nodes and clients, and their authority, three months before they expire."""
+    from crescando.certificates import check, node_files
+
+    rotate = f"crescando certs rotate --dir {file.certificates}"
+    expiring = [x for x in map(check, node_files(file.certificates)) if x.expires_soon and not x.fault]
+    for found in expiring:
+        if not found.expires_with_authority:
+            text = f"{found.path} expires at {found.expires:%Y-%m-%d %H:%M} UTC"
+            yield CheckResult(
+                "certificates", "warning", text, RENEWAL_HINT if file.host else f"run: {rotate}"
+            )
+    if ends := [x.expires for x in expiring if x.expires and x.expires_with_authority]:
+        yield CheckResult(
+            "certificates",
+            "warning",
+            f"the authority and its certificates expire at {min(ends):%Y-%m-%d %H:%M} UTC",
+            f"replace it where its key is, in three steps: {rotate} --authority",
+        )
 
 
 def _certificate_hint(file: ClusterFile, node: str) -> str:

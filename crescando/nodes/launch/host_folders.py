@@ -110,7 +110,7 @@ def folder_of(host: str) -> Path:
 
 
 def write_folder(
-    file: ClusterFile, source: str, host: str, authority: Authority, lifetime: datetime.timedelta
+    file: ClusterFile, source: str, host: str, authority: Authority, lifetime: datetime.timedelta | None
 ) -> Path:
     """Write or refresh a host's folder, with new keys, and return it. `source` is the content of `file`."""
     folder = folder_of(host)

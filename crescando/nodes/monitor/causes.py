@@ -13,9 +13,7 @@ from crescando.nodes.monitor.problems import Problem
 from crescando.protocol.discovery import NodeState, NodeStatus
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
-
-EXPIRY_S = 7 * 86_400.0
-"""Certificates are reported this long before they expire."""
+from crescando.transport.identity import EXPIRY_S
 
 FREE_SHARE_MIN = 0.1
 """A disk with less free space counts as nearly full."""

@@ -150,12 +150,12 @@ class EmbeddedServer:
         return FileCredentials(self._issue(processes))
 
     def _issue(self, processes: Iterable[ProcessId]) -> Path:
-        from crescando.certificates import NODE_LIFETIME, Authority
+        from crescando.certificates import Authority
 
         names = sorted(
             {f"{process.role}/{process.node}" for process in processes if process.role != "client"}
         )
-        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names, lifetime=self._lifetime or NODE_LIFETIME)
+        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names, lifetime=self._lifetime)
 
     def _admit(self, process: ProcessId) -> None:
         """Reissue the certificate to include a new process, if the CA is on this host."""
