@@ -91,7 +91,7 @@ def apply_alteration(
         require_unlocked([old])
         alteration = plan(old, catalog)
         new = with_names(prepared_schema(alteration.table))
-        if _partition_key_type(new) != _partition_key_type(old):
+        if (_partition_key_type(new), new.partition) != (_partition_key_type(old), old.partition):
             new = with_fingerprint(new)
         changes_others = bool(alteration.referrers or alteration.views)
         # Only a copy can undo a restart, or apply several at once.

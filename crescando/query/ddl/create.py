@@ -19,6 +19,7 @@ from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.futures.procedures import finish_regardless
+from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
 from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind
@@ -154,7 +155,8 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         others = [schema.declared_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
-    return prepared_schema(structs.replace(schema, constraints=tuple(constraints)).with_domain_rules())
+    schema = structs.replace(schema, constraints=tuple(constraints)).with_domain_rules()
+    return with_fingerprint(prepared_schema(schema))
 
 
 def _with_copied(schema: TableSchema, source: TableSchema) -> TableSchema:

@@ -1,22 +1,42 @@
-"""The storage parameters ``placement`` and ``partition_key`` of CREATE TABLE and ALTER TABLE."""
+"""The storage parameters with which CREATE TABLE and ALTER TABLE place a table."""
 
 from __future__ import annotations
 
+from typing import Any
+
+import msgspec
 from msgspec.structs import replace
 
+from crescando.errors import StatementError
 from crescando.query.ddl import changes
-from crescando.schema import HashPartition, ReferencePartition, TableSchema
+from crescando.registry import plugin
+from crescando.schema import HashPartition, Partition, ReferencePartition, TableSchema, select_partition
 from crescando.sql.tree import Node
 
 
 def with_placement(schema: TableSchema, node: Node) -> TableSchema:
     """Return a table with the placement of a ``set placement`` node."""
+    partition = _partition(node)
+    is_reference = isinstance(partition, ReferencePartition)
     if node.this is not None:
         key = changes.find_column(schema, changes.name_of(node.this)).name
-        return replace(schema, partition_key=key, partition=HashPartition()).keyed_by(schema.declared_key)
-    is_reference = node.value == "reference"
-    if is_reference == schema.is_reference:
+    elif is_reference != schema.is_reference:
+        key = next(iter(schema.declared_key), "")
+    elif "partitioner" in node.args:
+        key = schema.partition_key
+    else:
         return schema
-    partition = ReferencePartition() if is_reference else HashPartition()
-    key = next(iter(schema.declared_key), "")
     return replace(schema, partition_key=key, partition=partition).keyed_by(schema.declared_key)
+
+
+def _partition(node: Node) -> Partition:
+    if "partitioner" not in node.args:
+        return ReferencePartition() if node.value == "reference" else HashPartition()
+    try:
+        options = msgspec.json.decode(node.args.get("partitioner_options", "{}"), type=dict[str, Any])
+    except msgspec.DecodeError as error:
+        raise StatementError(
+            f"partitioner_options must be a JSON object, such as '{{\"slots\": 4}}': {error}",
+            sqlstate="22023",
+        ) from error
+    return select_partition(plugin(node.args["partitioner"], **options))

@@ -127,10 +127,19 @@ def _placement(schema: TableSchema) -> str:
     if isinstance(partition, RangePartition):
         low, high = (_bound(schema.column(key).type, each) for each in (partition.low, partition.high))
         return f" PARTITION BY RANGE ({quote_name(key)}) FROM {low} TO {high}"
-    text = f" PARTITION BY HASH ({quote_name(key)})" if key and (key,) != schema.primary_key[:1] else ""
     if isinstance(partition, CustomPartition):
-        return f"{text} /* placed by {str(partition.plugin).replace('*/', '* /')} */"
-    return f"{text} /* salt {partition.salt} */" if partition.salt else text
+        return _partitioner(key, partition.plugin.name, partition.plugin.options)
+    if partition.salt:
+        return _partitioner(key, "hash", f'{{"salt": {partition.salt}}}')
+    return f" PARTITION BY HASH ({quote_name(key)})" if key and (key,) != schema.primary_key[:1] else ""
+
+
+def _partitioner(key: str, name: str, options: str) -> str:
+    parameters = [f"partition_key = {quote_name(key)}"] if key else []
+    parameters.append(f"partitioner = {quoted(name)}")
+    if options != "{}":
+        parameters.append(f"partitioner_options = {quoted(options)}")
+    return f" WITH ({', '.join(parameters)})"
 
 
 def _bound(kind: DataType, value: Any) -> str:

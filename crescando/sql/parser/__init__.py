@@ -1,7 +1,7 @@
 """The parser of both dialects. `parse` recognises the kind of a statement in the store's dialect.
 
 It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries`, `writes` and `merges`, and
-for DDL `stored`, `elements`, `alterations` and `definitions`.
+for DDL `stored`, `storage`, `elements`, `alterations` and `definitions`.
 """
 
 from __future__ import annotations

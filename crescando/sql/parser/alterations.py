@@ -130,7 +130,10 @@ class Alterations(Elements):
             return Node("ignored", -1, phrase)
         if self.key(1) == "(" and self.accept("set"):
             return self.storage_parameters() or Node("ignored", -1, "storage")
-        if self._accept_parameters() or (self.is_postgres and self.accept(*_STORAGE_ACTIONS)):
+        if self.is_postgres and self.key(1) == "(" and self.accept("reset"):
+            self.tuning_parameters()
+            return Node("ignored", -1, "storage")
+        if self.is_postgres and self.accept(*_STORAGE_ACTIONS):
             return Node("ignored", -1, "storage")
         start, is_known = self.at, self.accept(*_OTHER_ACTIONS)
         self.at = start
@@ -139,7 +142,7 @@ class Alterations(Elements):
         raise self.error(f"expected {_ACTIONS}")
 
     def _accept_parameters(self) -> bool:
-        """Consume a change of storage parameters, which only tune PostgreSQL."""
+        """Consume a change of a column's options, which only tune PostgreSQL's planner."""
         if is_found := self.is_postgres and self.key(1) == "(" and bool(self.accept("set", "reset")):
             self.enclosed(self.source)
         return is_found

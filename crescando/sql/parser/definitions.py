@@ -150,10 +150,10 @@ class Parser(Alterations):
 
     def _accept_table_option(self, node: Node) -> bool:
         self.tolerate("default")
-        if "partition" not in node.args and self.tolerate("partition by"):
-            node.args["partition"] = self._partition()
+        if self.tolerate("partition by"):
+            self._place(node, "partition", self._partition())
         elif self.key(1) == "(" and self.accept("with"):
-            node.args["placement"] = self.storage_parameters()
+            self._place(node, "placement", self.storage_parameters())
         elif self.tolerate(*_MYSQL_OPTIONS):
             self.accept("=")
             if self.peek().kind not in ("word", "string"):
@@ -165,6 +165,13 @@ class Parser(Alterations):
         elif not (self.accept("without oids", "using heap") or self.tolerate("without rowid", "strict")):
             return self.accept_storage_option() or (not self.is_postgres and self.accept_collation())
         return True
+
+    def _place(self, table: Node, clause: str, placement: Node | None) -> None:
+        if placement is None:
+            return
+        if table.args.keys() & {"partition", "placement"}:
+            raise self.failure("the table has two placements; keep one clause", self.peek(-1).start)
+        table.args[clause] = placement
 
     def _partition(self) -> Node:
         """Read what follows PARTITION BY. The node's value is the bounds of a range."""

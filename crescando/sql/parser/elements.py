@@ -9,8 +9,8 @@ from crescando.catalog.constraints import ACTIONS, Identity
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level
-from crescando.sql.parser.stored import StoredParser
-from crescando.sql.tree import Node, identifier
+from crescando.sql.parser.storage import StorageParser
+from crescando.sql.tree import Node
 from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name
 
 SCHEMAS = ("public", "main")
@@ -29,7 +29,6 @@ _NUMBERS = {
     "cache": "cache",
 }
 _WIDER = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
-_PLACEMENTS = "partitioned", "reference"
 _BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
 # fmt: off
 AFTER_DEFAULT = (
@@ -53,7 +52,7 @@ _OTHER_ATTRIBUTES = {
 }
 
 
-class Elements(StoredParser):
+class Elements(StorageParser):
     """The part of the parser that reads the elements of a table.
 
     A constraint has a ``name``, its ``columns`` and, as its value, the other fields of its `Constraint`.
@@ -103,37 +102,6 @@ class Elements(StoredParser):
         if not digits.isdecimal() or len(digits) > 19 or not -(1 << 63) <= int(sign + digits) < 1 << 63:
             raise self.error("expected a 64-bit integer")
         return int(sign + self.take().text)
-
-    def accept_storage_option(self) -> bool:
-        """Consume an option that only affects how another database lays out a table or an index."""
-        start = self.at
-        if self.accept("tablespace", "using index tablespace"):
-            self.plain_name()
-        elif self.key(1) == "(" and self.accept("with"):
-            self.enclosed(self.source)
-        return self.at > start
-
-    def storage_parameters(self) -> Node | None:
-        """Read parameters in parentheses. Return those of the placement; the others only tune PostgreSQL."""
-        found = dict(filter(None, self.enclosed(lambda: self.listed(self._storage_parameter))))
-        if not found:
-            return None
-        placement, key = found.get("placement"), found.get("partition_key")
-        if placement is not None and placement.name.lower() not in _PLACEMENTS:
-            raise self.unsupported(f"the placement {placement.name!r:.80}", f"use {' or '.join(_PLACEMENTS)}")
-        node = Node("set placement", -1, placement.name.lower() if placement else "partitioned", this=key)
-        if key is not None and node.value == "reference":
-            raise self.unsupported("a reference table with a partition key", "omit one of the two parameters")
-        return node
-
-    def _storage_parameter(self) -> tuple[str, Node] | None:
-        if name := self.accept("placement =", "partition_key ="):
-            value = (
-                identifier(self.content(self.take())) if self.peek().kind == "string" else self.plain_name()
-            )
-            return name.removesuffix(" ="), value
-        self.source(",")
-        return None
 
     def accept_collation(self) -> bool:
         """Consume COLLATE, which must name the order of code points."""
