@@ -16,7 +16,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from graphlib import CycleError, TopologicalSorter
-from pathlib import Path
 from typing import cast
 
 import msgspec
@@ -27,13 +26,16 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.backups.parquet import BackupWriter, portable_column
 from crescando.backups.routing_state import RoutingRestore, with_routing
 from crescando.catalog.constraints import Constraint, ForeignKey
-from crescando.catalog.names import ENTRY_KINDS, RESTORED, marker_of
+from crescando.catalog.names import ENTRY_KINDS, RESTORED, ROW_SECURITY, SECURED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
+from crescando.catalog.source_objects import secured_names
+from crescando.catalog.sources import with_option
 from crescando.client.alteration.changes import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure
 from crescando.common.clock import time
+from crescando.common.paths import local_path
 from crescando.common.threads import Future
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
@@ -110,11 +112,12 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     Raises
     ------
     SpecError
-        If the store has no tables.
+        If the store has no tables, or `path` is a URL.
     DiskError
         If the directory holds something else or cannot be written.
     """
     _check_session(store)
+    path = local_path(path, "the backup's directory")
     for _ in range(RESTARTS_MAX):
         process = _backend(store).process
         try:
@@ -177,11 +180,13 @@ def _result[T](store: Session, future: Future[T], what: str) -> T:
 def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> State:
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
     # A source discards its log, so followed tables are restored as ordinary ones.
-    kept = (
+    plain = (
         replace(x.keyed_by(x.unique_key), options=((RESTORED, x.followed),)) if x.followed else x
         for x in schemas
         if x.kind != "mirror"
     )
+    secured = secured_names({each.name: each for each in schemas})
+    kept = (with_option(x, ROW_SECURITY, SECURED) if x.name in secured else x for x in plain)
     tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in kept)
     keys = (each.key for each in sequences_of(schemas))
     saved = tuple(Counter(*key, counters[key][0], 1, counters[key][1]) for key in keys if key in counters)
@@ -371,12 +376,10 @@ def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) 
 
 
 def _can_hold(table: TableSchema, saved: TableSchema) -> bool:
-    """Return whether an existing table can take the place of one in the backup."""
-    if isinstance(saved.partition, CustomPartition):
-        # The plug-in may be gone, or may have stored keys twice.
-        saved = replace(saved, partition_key=table.partition_key, partition=table.partition)
-        if not table.declared_key:
-            saved, table = _keyless(saved), _keyless(table)
+    """Return whether an existing table can take the place of one in the backup, with any placement."""
+    if isinstance(saved.partition, CustomPartition) and not table.declared_key:
+        # The plug-in may have stored keys twice.
+        saved, table = _keyless(saved), _keyless(table)
     return _definition(table) == _definition(saved)
 
 
@@ -388,7 +391,7 @@ def _definition(schema: TableSchema) -> object:
     """Return what an existing table must share with that of the backup."""
     columns = [(x.name, x.type, x.nullable, x.enum, x.domain) for x in schema.columns]
     access = schema.options if schema.kind == "roles" else (schema.owner, schema.acls)
-    return columns, schema.declared_key, schema.partition_key, schema.partition, schema.view, access
+    return columns, schema.declared_key, schema.view, access
 
 
 def _exists(table: str) -> SpecError:
@@ -471,7 +474,7 @@ def _check_session(store: object) -> None:
 
 def open_backup(path: str | os.PathLike[str]) -> tuple[LocalSource, Manifest]:
     """Return a backup's directory and manifest; raises `DiskError` if it is not a complete backup."""
-    disk = LocalSource(Path(path).expanduser().absolute())
+    disk = LocalSource(local_path(path, "the backup's directory").absolute())
     _complete_marker(disk)
     return disk, read_manifest(disk, _FOLDER)
 

@@ -31,7 +31,7 @@ def register(commands: Any) -> None:
         command.add_argument("--db", help="the data directory of an embedded store, instead of a cluster")
         add_cluster_options(command)
         command.set_defaults(run=_run)
-    summary = "recover a cluster without data_dir that has lost a majority of its routers"
+    summary = "recover an in-memory cluster that has lost a majority of its routers"
     command = commands.add_parser("recover", help=summary, description=f"{summary.capitalize()}.")
     command.add_argument(
         "--from-storages",

@@ -7,7 +7,7 @@ from pathlib import Path
 from crescando.errors import SpecError
 
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/|.*://")
-"""One slash suffices: `Path` has reduced ``s3://bucket`` to ``s3:/bucket``, and ``dbfs:/data`` has only one."""
+"""One slash suffices: `Path` reduces ``s3://bucket`` to ``s3:/bucket``, and ``dbfs:/data`` has only one."""
 
 
 def is_url(path: str | os.PathLike[str]) -> bool:

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 
 import crescando
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.common.paths import is_url
 from crescando.common.threads import Mutex
 from crescando.dbapi.errors import ProgrammingError
 from crescando.session.store import Session
@@ -81,7 +82,7 @@ def find(database: object, options: dict[str, Any]) -> SharedStore:
     name, identity = os.fsdecode(database), ""
     if name.startswith(MEMORY):
         name = private_memory() if name == MEMORY else name
-    elif "://" in name:
+    elif is_url(name):
         # Connections with different credentials must not share a client.
         identity = repr((os.getcwd(), sorted(options.items())))
     else:
@@ -92,7 +93,7 @@ def find(database: object, options: dict[str, Any]) -> SharedStore:
 
 def _open(database: str, options: dict[str, Any]) -> Session:
     target = MEMORY if database.startswith(MEMORY) else database
-    function: Callable[..., Session] = crescando.connect if "://" in target else crescando.open
+    function: Callable[..., Session] = crescando.connect if is_url(target) else crescando.open
     try:
         signature(function).bind(target, **options)
     except TypeError as error:

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.common.logs import get_logger
+from crescando.common.paths import local_path
 from crescando.durability.catalog import directory_of
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
@@ -102,7 +103,7 @@ def _node_remedy(names: set[str]) -> str:
 
 def checked_root(path: str | os.PathLike[str]) -> Path:
     """Return the absolute path of a data directory, or of a place for one; otherwise raise `DiskError`."""
-    root = Path(path).expanduser().absolute()
+    root = local_path(path, "the directory").absolute()
     if root.exists() and not root.is_dir():
         raise DiskError(str(root), "is a file; a store needs a directory")
     read_marker(LocalSource(root))  # Before the lock file is created in an unrelated directory.
