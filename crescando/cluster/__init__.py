@@ -1,7 +1,7 @@
 """Opening an embedded store and connecting to a remote one.
 
 Entry point: `embedded.open` and `remote.connect`.
-Reading order: embedded, local_sessions, router_group, standbys, closing, remote, served, shared.
+Reading order: embedded, local_sessions, router_group, standbys, closing, fork_server, remote, served, shared.
 """
 
 from crescando._moved import old_names

@@ -22,11 +22,13 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
+from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.common.paths import is_url
 from crescando.common.signals import refuse_reentry
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
@@ -590,6 +592,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     overrides: dict[str, Any] = {name: value for name, value in choices if value is not None}
     # Checked before anything starts, because a later error would leave the cluster running.
     refuse_reentry()
+    leave_fork_server()
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
     checked_atomic(atomic_statements)
     checked_dialect(dialect)
@@ -606,7 +609,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     _check_labelled_nodes(spec)
     if path == ":memory:":
         path = None
-    if path is not None and (not isinstance(path, str | os.PathLike) or path == "" or "://" in str(path)):
+    if path is not None and (not isinstance(path, str | os.PathLike) or path == "" or is_url(path)):
         raise SpecError(f"path must name a directory, not {path!r}; for a URL use crescando.connect()")
     if sync is not None:
         if path is None:

@@ -25,6 +25,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.cluster.closing import close_at_exit
+from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.locator import Locator
 from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_directory, served_url
 from crescando.common.clock import time
@@ -592,6 +593,7 @@ def connect(
         If no router is found within ``connect_s``.
     """
     refuse_reentry()
+    leave_fork_server()
     directory = None
     if names_directory(url):
         directory = Path(url).expanduser().absolute()
