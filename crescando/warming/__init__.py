@@ -3,10 +3,11 @@
 Linked kernels load in milliseconds, when a store opens. A platform wheel contains them. An installation from
 source starts on the NumPy kernels, so no query waits for the compiler: one low-priority subprocess compiles
 into a cache directory, the most used modules first, and then links them. Until then, or on a machine that
-cannot link, each process loads the modules with numba in a thread. Without numba or a writable cache, the
+cannot link, each process loads the modules with numba in a thread. Without numba or a private cache, the
 NumPy kernels stay in use and the reason is logged. Both sets of kernels return the same results.
 
-Reading order: this file, linked, sources, cache, compiler, assistant, locator, boxing, toolchain, linking.
+Reading order: this file, linked, trust, sources, cache, compiler, assistant, locator, boxing, toolchain,
+linking.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def _load_cached(directory: Path | None = None) -> bool:
         return False
     try:
         _activate(cache.linked_folder(directory or folder()))
-    except ImportError, RuntimeError:  # Not linked yet, a file system that forbids execution, or no home.
+    except ImportError, RuntimeError, OSError:  # Not linked yet, not executable, or no home directory.
         return False
     return True
 
@@ -159,6 +160,8 @@ def load(directory: Path, *, publishes: bool = False) -> None:
 
     If it `publishes` each module, other processes can load it before the rest is ready.
     """
+    directory = directory.resolve()
+    cache.prepare(directory)
     if publishes:
         compiler.compile_modules(directory)
     with _loading:
@@ -183,7 +186,7 @@ def _load_ready(directory: Path) -> None:
 
 def main(directory: Path, *, waits: bool = True) -> None:
     """Compile the kernels into `directory`. If another process is doing so, wait for it or return."""
-    compiler.run(directory, waits=waits)
+    compiler.run(directory.resolve(), waits=waits)
 
 
 def _is_disabled() -> bool:
@@ -197,6 +200,8 @@ def _why_unavailable() -> str | None:
         return "NUMBA_DISABLE_JIT is set"
     if getattr(sys, "frozen", False) or not sys.executable:
         return "this program has no Python interpreter to run the compiler"
+    if not compiled_modules():
+        return "the package is in an archive, or is installed without its source files"
     return None
 
 
@@ -220,6 +225,7 @@ def _compile_and_load(compiles: bool) -> None:
         _log.info("%s: using the NumPy kernels; results are the same", reason)
         return
     directory = folder()
+    cache.prepare(directory)
     # If nothing is cached, even a short program must start the compiler.
     load_at_s = time.monotonic() + (_WAIT_S if compiler.is_finished(directory) else 0)
     while _urgent is None and time.monotonic() < load_at_s:
@@ -254,7 +260,6 @@ def _follow_compiler(directory: Path) -> None:
 def _is_being_compiled(directory: Path) -> bool:
     from filelock import Timeout
 
-    directory.mkdir(parents=True, exist_ok=True)
     try:
         with cache.compiler_lock(directory).acquire(blocking=False):
             return False
@@ -267,6 +272,7 @@ def _run_compiler(directory: Path) -> None:
 
     # The output goes to a file, because the compiler outlives a short script and would lose a pipe.
     log = directory / "compiler.log"
+    log.touch(0o644)
     with log.open("wb") as output:
         child = subprocess.Popen(_command(directory), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     while (code := child.poll()) is None:

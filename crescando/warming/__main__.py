@@ -1,6 +1,7 @@
 """``python -m crescando.warming [DIRECTORY]`` compiles the kernels unless they are installed or cached."""
 
 import argparse
+import os
 import sys
 from pathlib import Path
 
@@ -26,6 +27,7 @@ parser.add_argument("directory", nargs="?", type=Path, help="the cache directory
 parser.add_argument("--no-wait", action="store_true", help="exit if another process is compiling")
 parser.add_argument("--only", nargs="+", default=(), help=argparse.SUPPRESS)
 options = parser.parse_args()
+os.umask(os.umask(0o077) | 0o022)  # Code that other users can write is not loaded.
 if options.only:
     compiler.assist(options.directory, options.only)
 elif options.directory or not is_bundled():

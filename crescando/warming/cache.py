@@ -20,6 +20,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from crescando.warming import trust
 from crescando.warming.sources import compiled_modules, kernels_digest
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ ASSISTANT = "assistant"
 """The subdirectory of the second compiler."""
 
 _READY = "ready"
+
+_REMEDY = "set XDG_CACHE_HOME to a directory that only you can write, or install a platform wheel"
 
 _UNWRITABLE = errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR, errno.ENOSPC
 
@@ -43,9 +46,18 @@ def folder() -> Path:
     Its name depends on the contents of their sources, the interpreter, the numba version and the processor.
     """
     if fixed := os.environ.get("CRESCANDO_KERNEL_CACHE"):
-        return Path(fixed).absolute()
+        return Path(fixed).resolve()
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
-    return Path(base).absolute() / "crescando" / "kernels" / _key()
+    return Path(base, "crescando", "kernels", _key()).resolve()
+
+
+def prepare(directory: Path) -> None:
+    """Create a cache directory if necessary. Raise `PermissionError` if another user can write to it."""
+    for each in (*reversed(directory.parents), directory):
+        if not each.exists():
+            each.mkdir(0o755, exist_ok=True)  # With `parents`, the umask alone would decide their mode.
+    if reason := trust.why_unsafe_cache(directory):
+        raise PermissionError(f"the cache is not used, because {reason}; {_REMEDY}")
 
 
 def linked_folder(directory: Path) -> Path:
@@ -61,10 +73,7 @@ def link_failure(directory: Path) -> Path:
 def explained(error: Exception) -> str:
     """Return the message of a failure to compile, with the remedy if the cache is not writable."""
     if isinstance(error, OSError) and error.errno in _UNWRITABLE and error.filename:
-        return (
-            f"cannot write to {error.filename}: {error.strerror}; "
-            "set XDG_CACHE_HOME to a writable directory, or install a platform wheel"
-        )
+        return f"cannot write to {error.filename}: {error.strerror}; {_REMEDY}"
     return str(error)
 
 
@@ -72,7 +81,7 @@ def compiler_lock(directory: Path) -> BaseFileLock:
     """Return the lock that the compiler holds. The operating system releases it if the compiler dies."""
     from filelock import FileLock
 
-    return FileLock(directory / "lock")
+    return FileLock(directory / "lock", mode=0o644)
 
 
 def is_ready(directory: Path) -> bool:

@@ -39,9 +39,9 @@ def run(directory: Path, *, waits: bool) -> None:
 
     if hasattr(os, "nice"):
         os.nice(10)
+    cache.prepare(directory)
     if is_finished(directory):
         return
-    directory.mkdir(parents=True, exist_ok=True)
     try:
         # A short wait outlasts a process that only tests the lock.
         with cache.compiler_lock(directory).acquire(timeout=-1 if waits else 0.2):
@@ -55,7 +55,7 @@ def run(directory: Path, *, waits: bool) -> None:
 
 def assist(directory: Path, names: list[str]) -> None:
     """Compile some modules as the `Assistant`. That of an interrupted compiler may still be running."""
-    directory.mkdir(parents=True, exist_ok=True)
+    cache.prepare(directory)
     with cache.compiler_lock(directory):
         for name in names:
             import_module(directory, name)
@@ -93,6 +93,8 @@ def _link(modules: list[ModuleType], directory: Path) -> None:
     try:
         from crescando.warming.linking import link
 
-        link(modules, cache.linked_folder(directory))
+        link(modules, folder := cache.linked_folder(directory))
+        # Otherwise the first application would create it, and its umask could admit other users.
+        (folder / "__pycache__").mkdir(exist_ok=True)
     except Exception as error:  # noqa: BLE001  # It relies on numba's internals; numba can still load them.
         cache.link_failure(directory).write_text(f"{error}\n")

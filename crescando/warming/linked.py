@@ -1,7 +1,7 @@
 """Loads linked kernels, from a platform wheel or from the cache, without numba.
 
 The manifest of a linked folder names the sources and the interpreter that it was built for, and has a
-checksum of each file. Nothing is loaded unless all of them match.
+checksum of each file. Nothing is loaded unless all of them match, and no other user can write them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from types import ModuleType
 
 from crescando.engine import kernels
-from crescando.warming import sources
+from crescando.warming import sources, trust
 
 BUNDLED = Path(__file__).with_name("bundled")
 """The linked folder of a platform wheel."""
@@ -34,6 +34,10 @@ def write_manifest(folder: Path) -> None:
 def why_unusable(folder: Path) -> str | None:
     """Return why the kernels in `folder` must not be loaded, or None."""
     try:
+        folder.stat()  # If it were missing during the next test, another user could still create it.
+        why_unsafe = trust.why_unsafe_installation if folder == BUNDLED else trust.why_unsafe_cache
+        if reason := why_unsafe(folder):
+            return reason
         manifest = json.loads((folder / _MANIFEST).read_bytes())
         if manifest["interpreter"] != EXTENSION_SUFFIXES[0]:
             return "they were built for another Python interpreter"
