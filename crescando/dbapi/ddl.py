@@ -6,7 +6,7 @@ from __future__ import annotations
 import warnings
 from typing import Any
 
-from sqlalchemy import Identity
+from sqlalchemy import Identity, text
 from sqlalchemy.sql import compiler
 
 from crescando.dbapi import errors
@@ -101,7 +101,17 @@ class SchemaCompiler(compiler.DDLCompiler):
     def visit_create_index(self, create: Any, *args: Any, **kw: Any) -> Any:
         self._is_optional = self._is_implicitly_unenforced(create.element)
         sql = super().visit_create_index(create, *args, **kw)
-        return self._with_enforcement(create.element, sql) if create.element.unique else sql
+        if not (index := create.element).unique:
+            return sql
+        sql = self._with_enforcement(index, sql + _treatment_of_nulls(index))
+        conditions = (index.dialect_kwargs.get(each) for each in ("postgresql_where", "sqlite_where"))
+        if (condition := next((each for each in conditions if each is not None), None)) is None:
+            return sql
+        condition = text(condition) if isinstance(condition, str) else condition
+        return f"{sql} WHERE {self.sql_compiler.process(condition, include_table=False, literal_binds=True)}"
+
+    def define_unique_constraint_distinct(self, constraint: Any, **kw: Any) -> str:
+        return _treatment_of_nulls(constraint)
 
     def visit_drop_index(self, drop: Any, **kw: Any) -> str:
         # An optional index may never have been recorded.
@@ -141,6 +151,10 @@ def is_generated_key(column: Any) -> bool:
         and (column.default is None or column.default.is_sequence)
         and not getattr(column.server_default, "has_argument", False)
     )
+
+
+def _treatment_of_nulls(key: Any) -> str:
+    return " NULLS NOT DISTINCT " if key.dialect_kwargs.get("postgresql_nulls_not_distinct") else ""
 
 
 def _own_setting(element: Any) -> bool | None:

@@ -492,3 +492,21 @@ def test_begin_nested_rolls_back_its_block(engine, t):
             connection.execute(t.insert().values(id=3))
     with engine.connect() as connection:
         assert sorted(connection.scalars(sa.select(t.c.id))) == [1, 3]
+
+
+@pytest.mark.parametrize(
+    "option", [{"postgresql_where": sa.column("site") > 0}, {"sqlite_where": sa.text("site > 0")}]
+)
+def test_a_partial_unique_index_admits_rows_outside_its_condition(engine, option):
+    table = create(engine, sa.Column("site", sa.Integer), sa.Index("one", "site", unique=True, **option))
+    with engine.begin() as connection:
+        connection.execute(table.insert(), [{"site": 0}, {"site": 0}, {"site": 1}])
+    with pytest.raises(sa.exc.IntegrityError), engine.begin() as connection:
+        connection.execute(table.insert(), {"site": 1})
+
+
+@pytest.mark.parametrize("key", [sa.UniqueConstraint, lambda *x, **y: sa.Index("one", *x, unique=True, **y)])
+def test_a_unique_key_can_admit_one_null(engine, key):
+    table = create(engine, sa.Column("site", sa.Integer), key("site", postgresql_nulls_not_distinct=True))
+    with pytest.raises(sa.exc.IntegrityError), engine.begin() as connection:
+        connection.execute(table.insert(), [{"site": None}, {"site": None}])
