@@ -71,9 +71,15 @@ def declare_tables(
             )
             continue
         spark.sql(f"DROP TABLE IF EXISTS {quoted}")
-        spark.catalog.createTable(quoted, None, "crescando", None, None, **options, table=table.name)
+        _declare(spark, quoted, options | {"table": table.name})
         declared[table.name] = name
     return declared
+
+
+def _declare(spark: SparkSession, quoted: str, options: dict[str, str]) -> None:
+    # Under Spark Connect, catalog.createTable would collect the new table's rows.
+    listed = ", ".join(f"`{name}` = :{name}" for name in options)
+    spark.sql(f"CREATE TABLE {quoted} USING crescando OPTIONS ({listed})", args=options)
 
 
 def _plain(name: str) -> str:

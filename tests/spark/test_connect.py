@@ -92,3 +92,39 @@ def test_a_client_of_a_real_server_extracts_loads_and_looks_up(at, table, tmp_pa
         finally:
             os.killpg(server.pid, signal.SIGKILL)
     assert output.splitlines() == ["2", "[2, 3]", "7", "5", "2", "5", "True", "True", "True"]
+
+
+LOCAL_CLIENT = """
+import logging, sys
+from pyspark.sql import SparkSession
+import crescando
+from crescando.certificates import Authority
+from crescando.spark import configure, declare_tables
+
+logging.basicConfig(stream=sys.stdout, format="%(message).55s")
+Authority.create("certs").issue("client/app")
+store = crescando.open(dialect="postgres")
+store.sql("CREATE TABLE large AS SELECT i AS id FROM generate_series(1, 100000) AS i")
+store.sql("CREATE TABLE plans AS SELECT interval '1 month' AS unreadable")
+store.create_table(sys.argv[2], like={"id": [7]}, primary_key="id").insert({"id": 7}).result()
+builder = SparkSession.builder.remote("local[1]").config("spark.connect.grpc.binding.address", "127.0.0.1")
+spark = configure(builder.config("spark.ui.enabled", "false")).getOrCreate()
+declared = declare_tables(spark, url=store.serve(tls="certs"), tls=sys.argv[1])
+print(len(declared), spark.table(declared[min(declared)]).first().id)
+for _ in range(2):
+    print(spark.sql("SELECT count(*) FROM large WHERE id < 5").first()[0])
+spark.stop()
+"""
+
+
+def test_declaring_reads_no_rows_and_a_large_scan_is_advised_once(tmp_path):
+    for module in ("grpc", "grpc_status", "zstandard"):
+        pytest.importorskip(module, reason="requires pyspark[connect]")
+    client = [sys.executable, "-c", LOCAL_CLIENT, tmp_path / "certs", "it's ${env:HOME}\\n"]
+    variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1"}
+    done = subprocess.run(
+        client, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=2 * PATIENCE_S
+    )
+    advice = "a query has read 100,000 rows from crescando, because S"
+    assert done.stdout.splitlines() == ["3 7", advice, "4", "4"], done.stderr[-2000:]
+    assert "reads whole tables" not in done.stderr

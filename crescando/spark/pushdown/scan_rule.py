@@ -12,6 +12,7 @@ from importlib.resources import files
 from typing import Any
 
 from crescando.spark import versions
+from crescando.spark.connect import advise_on_large_scans
 from crescando.spark.files import once
 from crescando.spark.pushdown.planner import Planner
 from crescando.spark.reruns import VaryingInputs
@@ -47,6 +48,8 @@ _CLASSES = (
 
 _RULE = "crescando.ScanRule"
 
+_WARNING = "pushdown-warning"
+
 _CHOICE = "spark.crescando.pushdown"
 """The setting in which a session remembers the argument of `configure`."""
 
@@ -58,6 +61,8 @@ def install(session: Any, is_wanted: bool | None = None) -> None:
     if versions.installed() < versions.SOURCE_SINCE:
         return
     if not hasattr(session, "_jsparkSession"):  # Spark Connect exposes no JVM.
+        advise_on_large_scans(session)
+        once(_WARNING, lambda: None)  # Otherwise a local server would repeat the advice.
         return
     if is_wanted is not None:
         session.conf.set(_CHOICE, is_wanted)
@@ -152,4 +157,4 @@ def warn_once(remedy: str) -> None:
         "aggregates to the store. Each table has its own snapshot, and Spark may ignore the options of a "
         "catalog table's scan. Pass the options where and columns to load(), or %s"
     )
-    once("pushdown-warning", lambda: logger.warning(message, remedy))
+    once(_WARNING, lambda: logger.warning(message, remedy))
