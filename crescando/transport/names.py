@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import zip_longest
 
 from crescando.common.threads import Future
 
@@ -66,7 +67,12 @@ def _look_up(host: str, lookup: Future[list[str]]) -> None:
     except ValueError:
         lookup.set_exception(OSError(f"{host!r:.100} is not a valid host name"))
     else:
-        lookup.set_result(list(dict.fromkeys(str(address[0]) for *_, address in found)))
+        families: dict[int, dict[str, None]] = {}
+        for family, *_, address in found:
+            scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""
+            families.setdefault(family, {})[f"{address[0]}{scope}"] = None
+        # The families alternate, so that one without a route delays a dial only once (RFC 8305).
+        lookup.set_result([x for turn in zip_longest(*families.values()) for x in turn if x is not None])
 
 
 async def first_connected(addresses: Sequence[str], port: int) -> socket.socket:

@@ -61,6 +61,14 @@ def test_last_addresses_serve_while_the_name_service_fails_or_hangs(monkeypatch)
     asyncio.run(dial())
 
 
+def test_families_alternate_and_a_scope_is_kept(monkeypatch):
+    six = [(socket.AF_INET6, 0, 0, "", (f"fe80::{n}", 0, 0, 2 * (n == 1))) for n in (1, 2, 3)]
+    four = [(socket.AF_INET, 0, 0, "", (f"127.0.0.{n}", 0)) for n in (1, 1, 2)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: six + four)
+    found = asyncio.run(Resolver().resolve("db1"))
+    assert found == ["fe80::1%2", "127.0.0.1", "fe80::2", "127.0.0.2", "fe80::3"]
+
+
 def test_silent_address_delays_the_next_only_briefly():
     with socket.create_server(("127.0.0.1", 0)) as working:
         port = working.getsockname()[1]
