@@ -40,7 +40,11 @@ def to_json(value: Any, depth: int = 0) -> str:
     if isinstance(value, np.generic | np.ndarray):
         # NumPy would convert nanoseconds to integers.
         is_temporal = value.dtype.name.endswith("[ns]")
-        return to_json((value.astype(f"{value.dtype.kind}8[us]") if is_temporal else value).tolist(), depth)
+        try:
+            value = value.astype(f"{value.dtype.kind}8[us]") if is_temporal else value
+        except OverflowError:  # As for pd.Timestamp.min.
+            raise DataError("22008", f"NumPy cannot convert {value} to microseconds; replace it") from None
+        return to_json(value.tolist(), depth)
     if type(value).__name__ in ("NAType", "NaTType"):
         return "null"
     if not isinstance(value, Mapping | list | tuple):

@@ -257,7 +257,8 @@ class ColumnarInput:
         """Apply the casts. Staging performs the lossless conversions."""
         arrays = dict(batch.columns)
         for name, array in arrays.items():
-            if self._types[name] is not DataType.STRING:
+            kind = self._types[name]
+            if pa.types.is_temporal((kind.descriptor.element or kind).descriptor.arrow(pa)):
                 arrays[name] = truncate_nanoseconds(array, partial(self._warn, name, _TRUNCATED))
         for name in [name for name in arrays if name in self._casts]:
             array, kind = arrays[name], self._types[name]

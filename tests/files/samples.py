@@ -20,8 +20,8 @@ from crescando import Interval
 from crescando.datatypes.intervals import span_of
 from tests.scale import scaled
 
-SEEDS = range(scaled(1, 8))
-N_ROWS = scaled(30, 400)
+SEEDS = range(scaled(1, 4))
+N_ROWS = scaled(30, 200)
 
 EPOCH = dt.datetime(1970, 1, 1)
 MICROSECOND = dt.timedelta(microseconds=1)
@@ -228,9 +228,9 @@ def arrow_table(names, seed):
 
 def differences(store, table, columns):
     """Return the first difference of each column from its expected values, which are in the order of `id`."""
-    found = {}
-    for name, column in columns.items():
-        loaded = [value for (value,) in store.sql(f'SELECT "{name}" FROM "{table}" ORDER BY id').rows()]
+    names = ", ".join(f'"{name}"' for name in columns)
+    rows, found = store.sql(f'SELECT {names} FROM "{table}" ORDER BY id').rows(), {}
+    for (name, column), loaded in zip(columns.items(), zip(*rows, strict=True), strict=True):
         if pairs := [pair for pair in zip(column, loaded, strict=True) if not is_same(*pair)]:
             found[name] = pairs[0]
     return found

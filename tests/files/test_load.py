@@ -84,12 +84,12 @@ def test_parquet_types_depend_on_every_row(files):
         "end": [datetime(9999, 12, 31)] * 3,
     }
     files.load(parquet(columns, use_deprecated_int96_timestamps=True), "in")
-    assert files.rows()[2] == (3, str(2**63), Decimal("1234567890123456.5"), "NA", datetime(9999, 12, 31))
+    assert files.rows()[2] == (3, Decimal(2**63), Decimal("1234567890123456.5"), "NA", datetime(9999, 12, 31))
 
 
 def test_parquet_errors(files):
     data = parquet({"id": [1, 2, 1], "at": pa.array([0, 0, 1], pa.timestamp("ns")), "list": [[1]] * 3})
-    assert "row 3, column 'at'" in str(files.error(data, ignore="list"))
+    assert "row 2, column 'id'" in str(files.error(data, ignore="list", types={"id": "boolean"}))
     assert "also on row 1" in str(files.error(data, ignore=["list", "at"], key="id"))
     assert "truncated" in str(files.error(data[:-9]))
     assert files.load(data, ignore="list", types={"at": "timestamp_ntz"}).rows == 3

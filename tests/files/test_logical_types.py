@@ -51,6 +51,11 @@ def test_nanoseconds_are_truncated_for_an_existing_table(store, files, values, k
     assert store.sql("SELECT v FROM t").rows() == [(stored,)]
 
 
+def test_a_number_counts_in_the_unit_of_the_file(files):
+    assert not files.load(arrow(pa.array([1_001], pa.duration("ns"))), types={"v": "bigint"}).warnings
+    assert files.rows() == [(1_001,)]
+
+
 def test_strings_keep_nanoseconds(files):
     assert not files.load(arrow(pa.array([[1]], pa.list_(pa.timestamp("ns", "UTC"))))).warnings
     assert files.rows() == [('["1970-01-01T00:00:00.000000001Z"]',)]
@@ -78,6 +83,14 @@ def test_the_bounds_of_pandas_in_a_frame_give_an_error_of_the_store(store, kind,
     for rows in pd.DataFrame({"v": [pd.NaT, value]}), {"v": np.array(["NaT", value.asm8], "datetime64[ns]")}:
         with pytest.raises(TypeMismatchError, match=r"column 'v', row 1: .* finer than a microsecond"):
             store.table("t").insert(rows).result()
+
+
+def test_the_earliest_microsecond_of_pandas(store):
+    store.sql("CREATE TABLE t (v timestamp_ntz, j jsonb normalized)")
+    store.table("t").insert(pd.DataFrame({"v": [pd.Timestamp.min.ceil("us")]})).result()
+    assert store.sql("SELECT v FROM t").rows() == [(dt.datetime(1677, 9, 21, 0, 12, 43, 145_225),)]
+    with pytest.raises(TypeMismatchError, match="column 'j'"):
+        store.table("t").insert({"j": {"a": pd.Timestamp.min.asm8}}).result()
 
 
 @pytest.mark.parametrize(

@@ -66,6 +66,11 @@ def test_text(spark, target, tmp_path, format, seed):
     check_file(target, tmp_path / "out", {each: expected(each, seed) for each in IN_TEXT})
 
 
+def test_backslash_escapes_in_csv_are_refused(spark, target, tmp_path):
+    spark.sql("""SELECT 1 AS id, 'say "x"' AS v""").write.csv(str(tmp_path / "out"), header=True)
+    check_refusal(target, tmp_path / "out", "line 2, column 'v'.*backslash")
+
+
 @pytest.mark.parametrize("value", ["DATE'1000-01-01'", "array(TIMESTAMP'1000-01-01')"])
 def test_legacy_calendar_is_refused(spark, target, tmp_path, value):
     session = spark.newSession()

@@ -51,7 +51,7 @@ def as_strings(array: Any) -> Any:
     """Cast values to strings. Raises ValueError for a date or time that Arrow prints as out of range."""
     strings = array.cast(pa.string())
     if pa.types.is_temporal(array.type) and pc.any(pc.starts_with(strings, "<")).as_py():
-        raise ValueError("a date or time is infinite or out of range")
+        raise ValueError("a date or time is infinite or out of range; correct it")
     return strings
 
 

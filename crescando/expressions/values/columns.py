@@ -12,9 +12,9 @@ Invariants:
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
+from fractions import Fraction
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -35,6 +35,8 @@ from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored
 
 I64 = NDArray[np.int64]
 Mask = NDArray[np.bool_]
+
+_PER_MICROSECOND = {"ns": 10**3, "ps": 10**6, "fs": 10**9, "as": 10**12}
 
 _YEAR_ERROR = "is outside the years 1 to 9999"
 
@@ -285,28 +287,23 @@ def _days(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> ND
 
 def _microseconds(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
     exact = values
-    if values.dtype != "datetime64[us]":
-        if np.can_cast(values.dtype, "datetime64[us]"):
-            # Checked in the array's own unit, because the conversion to a finer one can wrap.
-            bounds = np.array([TIMESTAMP_MIN, TIMESTAMP_MAX], "datetime64[us]").astype(values.dtype)
-            low, high = bounds.astype(np.int64).tolist()
-            _check_years(values.astype(np.int64), low, high, valid, values, definition)
-        else:
-            # Converting back to compare would overflow for the earliest values, such as pd.Timestamp.min.
-            lost = values.view(f"{values.dtype.byteorder}i8") % _ticks_per_microsecond(values.dtype) != 0
-            problem = "is finer than a microsecond; round to microseconds"
-            _reject_rows(lost, valid, values, definition, problem)
-        exact = values.astype("datetime64[us]")
+    unit, count = np.datetime_data(values.dtype)
+    if unit in _PER_MICROSECOND:
+        # NumPy's own conversion overflows for the earliest values, such as pd.Timestamp.min.
+        tick = Fraction(count, _PER_MICROSECOND[unit])
+        whole, rest = np.divmod(values.astype(np.int64), tick.denominator)
+        problem = "is finer than a microsecond; round to microseconds"
+        _reject_rows(rest != 0, valid, values, definition, problem)
+        exact = whole.view(f"datetime64[{tick.numerator}us]")
+    if exact.dtype != "datetime64[us]":
+        # Checked in the array's own unit, because the conversion to a finer one can wrap.
+        bounds = np.array([TIMESTAMP_MIN, TIMESTAMP_MAX], "datetime64[us]").astype(exact.dtype)
+        low, high = bounds.astype(np.int64).tolist()
+        _check_years(exact.astype(np.int64), low, high, valid, values, definition)
+        exact = exact.astype("datetime64[us]")
     numbers = exact.astype(np.int64)
     _check_years(numbers, TIMESTAMP_MIN, TIMESTAMP_MAX, valid, values, definition)
     return numbers
-
-
-def _ticks_per_microsecond(dtype: np.dtype[Any]) -> int:
-    """Return the least number of a fine unit's ticks that are whole microseconds."""
-    unit, count = np.datetime_data(dtype)
-    per_microsecond = {"ns": 10**3, "ps": 10**6, "fs": 10**9, "as": 10**12}[unit]
-    return per_microsecond // math.gcd(per_microsecond, count)
 
 
 def _check_years(
