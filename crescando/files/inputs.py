@@ -42,6 +42,8 @@ def open_input(dataset: Dataset, columns: Columns, options: Options, findings: F
         if not (dataset.format in formats or is_for_folders or getattr(options, option) in (None, (), {})):
             flag = option.replace("_", "-").replace("formats", "format")
             raise FileError(f"--{flag} does not apply to {dataset.format}; omit it")
+    if options.quote != '"' and dataset.format not in ("csv", "tsv"):
+        raise FileError(f"--quote does not apply to {dataset.format}; omit it")
     if not dataset.partitions:
         return _contents(dataset, columns, options, findings)
     return _Partitioned(dataset, columns, options, findings)
@@ -67,8 +69,12 @@ def _contents(dataset: Dataset, columns: Columns, options: Options, findings: Fi
         with dataset.open(0) as (source, own):
             sheet = SheetReader(source, known, options, own)
 
+        def is_numeric(name: str) -> bool:
+            declared = columns.declared(name) if columns.targets.get(name) else None
+            return declared is not None and declared.is_numeric
+
         def read_sheet(other: SourceFile, own: Findings) -> Iterator[RowBatch]:
-            return (sheet if other is source else SheetReader(other, known, options, own)).batches()
+            return (sheet if other is source else SheetReader(other, known, options, own)).batches(is_numeric)
 
         return strings(read_sheet, sheet.layout)
     default = "," if format == "csv" else "\t"

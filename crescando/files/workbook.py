@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from itertools import islice
 
@@ -15,7 +14,7 @@ from crescando.files.base import Cells, Findings, Options, RowBatch, shown
 from crescando.files.layout import SAMPLE_RECORDS, CsvRecord, find_header
 from crescando.files.rows import check_totals, without_headers
 from crescando.files.source import SourceFile
-from crescando.files.xlsx import Cell, Sheet, Workbook
+from crescando.files.xlsx import Cell, Sheet, Workbook, cell_name
 
 _BATCH_CELLS = 1 << 18
 _EMPTY = "", False
@@ -32,8 +31,7 @@ class SheetReader:
     ) -> None:
         self._source, self._options, self._findings = source, options, findings
         file = source.seekable()
-        with _reading(), warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # openpyxl warns of features that do not affect values.
+        with _reading():
             self._book = Workbook(file)
             self._sheet = self._select()
             self._has_results, merged = self._book.scan(self._sheet)
@@ -50,9 +48,10 @@ class SheetReader:
             problem = "only the first cell of a merged range has the value; unmerge and fill them if needed"
             findings.warnings["merged"] = f"cells {found}: {problem}"
 
-    def batches(self) -> Iterator[RowBatch]:
-        """Yield all rows from the start of the sheet."""
-        rows = (row for row in self._rows() if row[0] >= self.layout.start)
+    def batches(self, is_numeric: Callable[[str], bool]) -> Iterator[RowBatch]:
+        """Yield all rows from the start. Columns that are declared numeric get the numbers behind codes."""
+        numeric = {index for index, name in enumerate(self.layout.names, self._left) if is_numeric(name)}
+        rows = (row for row in self._rows(numeric) if row[0] >= self.layout.start)
         last = None
         while chunk := list(islice(rows, 1 + _BATCH_CELLS // len(self.layout.names))):
             last = self._batch(chunk)
@@ -100,26 +99,28 @@ class SheetReader:
     def _has_values(self, sheet: Sheet) -> bool:
         return any(cell.value for _, cells in self._book.rows(sheet) for cell in cells)
 
-    def _rows(self) -> Iterator[_Row]:
+    def _rows(self, numeric: Collection[int] = ()) -> Iterator[_Row]:
         """Yield the non-empty rows between the skipped ones."""
         lookahead: deque[_Row] = deque()
         with _reading():
             for number, cells in self._book.rows(self._sheet):
                 if number <= (self._options.skip or 0):
                     continue
-                found = {cell.column: field for cell in cells if (field := self._field(cell, number))[0]}
+                found = {x.column: field for x in cells if (field := self._field(x, number, numeric))[0]}
                 if any(value.strip() for value, _ in found.values()):
                     lookahead.append((number, [found.get(each, _EMPTY) for each in range(max(found) + 1)]))
                 if len(lookahead) > (self._options.skip_footer or 0):
                     yield lookahead.popleft()
 
-    def _field(self, cell: Cell, row: int) -> tuple[str, bool]:
+    def _field(self, cell: Cell, row: int, numeric: Collection[int]) -> tuple[str, bool]:
         """Return a cell's value, and whether it counts as quoted, which numbers do not."""
         if cell.result is not None and not self._check_result(cell, row):
             return _EMPTY
         if cell.kind == "error" and cell.value not in ("", "#N/A", *(self._options.null or ())):
             problem = f"{cell.value} is an error of the spreadsheet, not a value (see --null)"
             self._warn("error", cell, row, problem)
+        if cell.number and cell.column in numeric:
+            return cell.number, False
         return cell.value, cell.kind == "string"
 
     def _check_result(self, cell: Cell, row: int) -> bool:
@@ -141,12 +142,8 @@ class SheetReader:
 
     def _warn(self, topic: str, cell: Cell, row: int, problem: str) -> None:
         if topic not in self._findings.warnings:
-            from openpyxl.utils import get_column_letter
-
             fix = "recalculate and save the workbook in a spreadsheet program"
-            self._findings.warnings[topic] = (
-                f"cell {get_column_letter(cell.column + 1)}{row}: {problem}; {fix}"
-            )
+            self._findings.warnings[topic] = f"cell {cell_name(cell.column, row)}: {problem}; {fix}"
 
 
 @contextmanager
