@@ -53,13 +53,13 @@ def register(commands: Any) -> None:
             help="replace the rows that match this SQL predicate, as every row of the file must",
         ),
         add("--ignore", **names, help="columns of the file to omit"),
+        add("--encoding", metavar="NAME", help="the character encoding, such as cp1252 (default: UTF-8)"),
         add("--sheet", metavar="NAME", help="the name or number of a workbook's sheet (default: the first)"),
         override("--records", metavar="PATH", help="where the rows of a JSON document are, as in data.items"),
         override(
             "--orient", choices=("rows", "columns", "single"), help="how to read a JSON object's members"
         ),
         override("--format", choices=_LOADED, help="the file format"),
-        override("--encoding", metavar="NAME", help="the character encoding, such as cp1251"),
         override("--delimiter", metavar="CHAR", help="the field separator: one character, or 'tab'"),
         override("--quote", metavar="CHAR", default='"', help="the quote character; empty for none"),
         override("--header", action=argparse.BooleanOptionalAction, help="whether the file has a header"),

@@ -5,7 +5,6 @@ A command is a statement, a COPY with its data, or a line that begins with a dot
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import sys
@@ -13,6 +12,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from crescando.cli import copying
+from crescando.common.paths import local_path
+from crescando.common.text import utf8_text
 from crescando.errors import SpecError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import OPAQUE
@@ -28,19 +29,12 @@ _COMMENT_MARK = re.compile(r"/\*|\*/")
 def read_script(path: str) -> str:
     """Return the content of a file, or of standard input for ``-``."""
     name = "standard input" if path == "-" else path
+    file = local_path(path, "the script")
     try:
-        if path == "-":
-            data = sys.stdin.buffer.read()
-        else:
-            with open(os.path.expanduser(path), "rb") as file:
-                data = file.read()
+        data = sys.stdin.buffer.read() if path == "-" else file.read_bytes()
     except (OSError, ValueError) as error:
         raise SpecError(f"cannot read the script {name}: {getattr(error, 'strerror', error)}") from None
-    encoding = "UTF-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "UTF-8"
-    try:
-        return data.decode(encoding).removeprefix("\ufeff")
-    except UnicodeDecodeError as error:
-        raise SpecError(f"{name} is not valid {encoding} at byte {error.start}; convert it") from None
+    return utf8_text(data, name)
 
 
 def script_name(command: str) -> str | None:

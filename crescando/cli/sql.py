@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
+from crescando.common.paths import is_url
 from crescando.errors import CrescandoError, ReadOnlyError, SpecError
 from crescando.query.dialects import DIALECTS
 
@@ -92,6 +93,8 @@ def _row_count(argument: str) -> int:
 
 
 def _prepare_output(args: argparse.Namespace) -> None:
+    if args.max_rows and args.mode != "table":
+        raise SpecError(f"--max-rows does not apply with --{args.mode}; use LIMIT in the query")
     if args.max_rows is None:
         args.max_rows = TERMINAL_ROWS if sys.stdout.isatty() else 0
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -100,6 +103,8 @@ def _prepare_output(args: argparse.Namespace) -> None:
 
 def _is_file_name(argument: str) -> bool:
     """Return whether an argument names a script. A file that is named like a statement does not count."""
+    if is_url(argument) and re.fullmatch(r"[^\s;'\"]+", argument):
+        return True  # `read_script` refuses it.
     if os.path.isfile(argument):
         return os.sep in argument or argument.lower().endswith(".sql")
     return re.fullmatch(r"(?i)(?!--)[^\s;'\"]+\.sql", argument) is not None
@@ -109,6 +114,7 @@ def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
     """Return each command's location, a prefix for errors; the command; and whether pg_dump wrote it."""
     from crescando.cli.pg_dumps import is_pg_dump
     from crescando.cli.scripts import read_script, split_commands
+    from crescando.cli.sqlite_types import translated
 
     inputs = [(each, True) for each in args.file]
     inputs += [(each, each == "-" or _is_file_name(each)) for each in args.statements]
@@ -116,7 +122,8 @@ def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
     for source, is_file in inputs or [("-", True)]:
         script = read_script(source) if is_file else source
         path, is_dumped = source if is_file and source != "-" else "", is_pg_dump(script)
-        found += [(path, line, command, is_dumped) for line, command in split_commands(script)]
+        numbered = translated(split_commands(script), path)
+        found += [(path, line, command, is_dumped) for line, command in numbered]
     commands = []
     for number, (path, line, command, is_dumped) in enumerate(found, 1):
         location = f"statement {number} (line {line}): " if len(found) > 1 else ""

@@ -170,7 +170,7 @@ def load_file(
     format : str, optional
         ``"csv"``, ``"tsv"``, ``"jsonl"``, ``"json"``, ``"xlsx"``, ``"parquet"`` or ``"arrow"``.
     encoding : str, optional
-        A Python codec name.
+        A Python codec name. The default is UTF-8, with or without a byte order mark.
     delimiter : str, optional
         One ASCII character.
     quote : str

@@ -1,7 +1,7 @@
 """Read a local file, repeatedly, as decompressed bytes or as blocks of whole UTF-8 lines.
 
-Compression is detected from the first bytes, and the format from those and the name. Without a declared or
-marked encoding, the file is UTF-8 or else Windows-1252. A pipe is first copied to a temporary file.
+Compression is detected from the first bytes, and the format from those and the name. Text is UTF-8 unless the
+user names an encoding. A pipe is first copied to a temporary file.
 """
 
 from __future__ import annotations
@@ -20,12 +20,16 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import PurePath
 from typing import IO, Any, NamedTuple
+from xml.etree.ElementTree import ParseError
 
 import numpy as np
 import pyarrow as pa
 
+from crescando.common.paths import is_url
+from crescando.common.text import UNMARKED_UTF16
 from crescando.errors import FileError
 from crescando.files.base import Findings, Indices, shown
+from crescando.files.package import Package
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 32 << 20
@@ -58,15 +62,7 @@ _MAGIC = {
     "zstd": rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18",
     "zip": rb"PK(\x03\x04|\x05\x06)",
 }
-_UNICODE = {
-    "utf-8": rb"\xef\xbb\xbf",
-    "utf-32-le": rb"\xff\xfe\0\0",
-    "utf-32-be": rb"\0\0\xfe\xff",
-    "utf-16-le": rb"\xff\xfe|([^\0]\0){2}",
-    "utf-16-be": rb"\xfe\xff|(\0[^\0]){2}",
-}
-_NOT_WESTERN = re.compile(rb"[\xc2-\xde][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}|[\x80-\xff]{4}")
-"""A UTF-8 sequence, or a word in another script."""
+_ENCODING_FIX = "specify the file's --encoding, such as cp1252, utf-16 or utf-16-le, or save it as UTF-8"
 
 _SPLIT_LINES = 1 << 18
 _DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, pa.ArrowInvalid)
@@ -90,7 +86,11 @@ def format_of(name: str) -> tuple[str | None, str | None]:
 def local_path(path: str | os.PathLike[str]) -> str:
     """Return a path as a string, rejecting URLs."""
     name = os.fspath(path) if isinstance(path, str | os.PathLike) else ""
-    if not name or "\0" in name or re.match(r"\w\w+://", name):
+    if is_url(name):
+        # The rest of a URL can contain a password.
+        url = f"{name.partition(':')[0]}://..."
+        raise FileError(f"expected the path of a local file, not a URL ({url}); for a pipe, specify -")
+    if not name or "\0" in name:
         raise FileError(f"expected the path of a local file, not {path!r:.200}")
     return os.path.expanduser(name)
 
@@ -154,10 +154,7 @@ class SourceFile:
         if problem := _recognized(_UNSUPPORTED, self._head):
             raise FileError(f"this is {problem}")
         self.is_empty = not self._head
-        marked = _recognized(_UNICODE, self._head)
-        if encoding in ("utf-16", "utf-32"):
-            encoding = marked or f"{encoding}-le"
-        self._encoding = encoding or marked
+        self._encoding = encoding
 
     def format(self) -> str:
         """Detect the format from the content and the name."""
@@ -173,7 +170,9 @@ class SourceFile:
         return "json" if is_array and named in (None, "jsonl") else named or "csv"
 
     def seekable(self) -> IO[bytes]:
-        """Return the decompressed content for random access."""
+        """Return the decompressed content of a binary format, for random access."""
+        if self._encoding not in (None, "utf-8", "utf-8-sig"):
+            raise FileError("--encoding applies only to CSV, TSV and JSON; omit it")
         if not self._compression:
             self._file.seek(0)
             return self._file
@@ -196,30 +195,29 @@ class SourceFile:
 
     def decoded(self) -> Iterator[tuple[bytes, bool]]:
         """Yield chunks of whole UTF-8 characters without a byte order mark, and whether each is the last."""
-        decoder, line, previous = _Decoder(self._encoding), 1, b""
+        decoder = codecs.getincrementaldecoder(self._encoding or "utf-8-sig")()
+        line, previous = 1, b""
         for chunk, is_last in self._chunks():
             try:
-                data = decoder.decode(chunk, is_last)
+                data = decoder.decode(chunk, is_last).encode()
             except UnicodeDecodeError as error:
-                before = error.object[: error.start].decode(decoder.encoding, "replace").encode()
-                raise FileError(
-                    f"{error.object[error.start : error.end]!r} is not valid {decoder.encoding}; "
-                    "specify --encoding, or repair the file if it mixes encodings",
-                    line + count_lines(previous + before) - count_lines(previous),
-                ) from None
-            self._findings.notes["encoding"] = f"encoding: {decoder.encoding}"
-            if not self._encoding and decoder.encoding != "utf-8":
-                self._findings.warnings["encoding"] = (
-                    "the file is not UTF-8 and was read as Windows-1252; if that is wrong, specify --encoding"
-                )
-            yield data if previous else data.removeprefix(codecs.BOM_UTF8), is_last
+                before = error.object[: error.start].decode(error.encoding, "replace").encode()
+                invalid, name = error.object[error.start : error.end], self._encoding or "UTF-8"
+                line += count_lines(previous + before) - count_lines(previous)
+                raise FileError(f"{invalid!r} is not valid {name}; {_ENCODING_FIX}", line) from None
+            if not previous:
+                data = data.removeprefix(codecs.BOM_UTF8)
+                if self._encoding != "utf-8" and UNMARKED_UTF16.match(data):
+                    raise FileError(f"a NUL byte suggests UTF-16 or a binary file; {_ENCODING_FIX}", 1)
+            yield data, is_last
             if not is_last:
                 line += count_lines(data) - (previous + data[:1] == b"\r\n")
                 previous = data[-1:] or previous
 
     def _has_sheets(self) -> bool:
-        with suppress(*_DAMAGE), zipfile.ZipFile(self._file) as archive:
-            return "xl/workbook.xml" in archive.namelist()
+        # RuntimeError is raised for an encrypted member.
+        with suppress(*_DAMAGE, ParseError, RuntimeError):
+            return Package(self._file).workbook() is not None
         return False
 
     def _chunks(self) -> Iterator[tuple[bytes, bool]]:
@@ -278,32 +276,6 @@ class SourceFile:
         shutil.copyfileobj(stream, copy)
         copy.seek(0)
         return copy
-
-
-class _Decoder:
-    """Transcodes to UTF-8. Without a declared encoding, the first non-ASCII bytes decide it."""
-
-    def __init__(self, declared: str | None) -> None:
-        self.encoding = declared or "utf-8"
-        self._is_declared = self._is_decided = declared is not None
-        self._decoder = codecs.getincrementaldecoder(self.encoding)()
-
-    def decode(self, data: bytes, is_last: bool) -> bytes:
-        pending = self._decoder.getstate()[0]
-        if not self._is_declared:
-            if not pending and data.isascii():
-                return data
-            if self.encoding == "cp1252" and (found := _NOT_WESTERN.search(data)):
-                raise UnicodeDecodeError("cp1252", data, *found.span(), "implausible")
-        try:
-            decoded = self._decoder.decode(data, is_last)
-        except UnicodeDecodeError:
-            if self._is_decided or _NOT_WESTERN.search(pending + data):
-                raise
-            self.encoding, self._decoder = "cp1252", codecs.getincrementaldecoder("cp1252")()
-            decoded = self._decoder.decode(pending + data, is_last)
-        self._is_decided |= not decoded.isascii()
-        return decoded.encode()
 
 
 def _recognized(signatures: dict[str, bytes], head: bytes) -> str | None:

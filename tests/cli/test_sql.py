@@ -238,7 +238,7 @@ def test_wide_results_fit_and_lose_nothing():
     [["sql", "a b.sql"], ["sql", "-f", "a b.sql"], ["sql", ".read 'a b.sql'"], ["shell", "a b.sql"]],
 )
 def test_script_file_stops_at_an_error_with_its_file_and_line(cli, tmp_path, arguments):
-    (tmp_path / "a b.sql").write_text(f"{SETUP}\n.read inner\nDELETE FROM t;", encoding="utf-16")
+    (tmp_path / "a b.sql").write_text(f"{SETUP}\n.read inner\nDELETE FROM t;", encoding="utf-8-sig")
     (tmp_path / "inner").write_text("SELECT count(*) AS n FROM t;\r\n\r\nSELECT nope FROM t;")
     status, out, err = cli(*arguments, "--csv", "--db", "db")
     assert (status, out) == (2, "n\n2\n")
@@ -250,6 +250,29 @@ def test_missing_and_cyclic_scripts(cli, tmp_path):
     assert "cannot read the script no.sql" in cli("sql", "no.sql")[2]
     (tmp_path / "loop.sql").write_text(".read loop.sql")
     assert "nested more than 16 deep" in cli("sql", "loop.sql")[2]
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("cp1252", 2), ("utf-16", 1), ("utf-16-le", 1)])
+def test_a_script_in_another_encoding_does_not_run(cli, encoding, line):
+    script = f"SELECT 1;\nSELECT '{'é' if encoding == 'cp1252' else 'e'}';"
+    status, out, err = cli("sql", stdin=script.encode(encoding))
+    assert (status, out) == (2, "")
+    assert f"on line {line}" in err
+    assert "save it as UTF-8" in err
+
+
+@pytest.mark.parametrize("arguments", [["s3://b/a"], ["-f", "s3://b/a"], [".read s3://b/a"]])
+def test_a_url_is_not_a_local_script(cli, tmp_path, arguments):
+    (tmp_path / "s3:/b").mkdir(parents=True)
+    (tmp_path / "s3:/b/a").write_text("SELECT 1")
+    status, out, err = cli("sql", *arguments)
+    assert (status, out, "is a URL" in err) == (2, "", True)
+    assert cli("sql", "--csv", "SELECT 's3://b/a' AS s")[1] == "s\ns3://b/a\n"
+
+
+def test_max_rows_is_not_ignored(cli):
+    status, out, err = cli("sql", "--csv", "--max-rows", "1", SETUP, QUERY)
+    assert (status, out, "use LIMIT" in err) == (2, "", True)
 
 
 def test_comments_nest(cli):

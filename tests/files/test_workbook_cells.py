@@ -4,9 +4,10 @@ import io
 import zipfile
 from datetime import date, datetime
 
+import openpyxl
 import pytest
 
-from crescando.files.xlsx import Workbook
+from crescando.files.xlsx import Workbook, cell_name
 
 MAIN = 'xmlns="http://schemas.openxmlformats.org/spreadsheetml/2006/main"'
 PACKAGE = "http://schemas.openxmlformats.org/package/2006"
@@ -144,6 +145,133 @@ def test_the_format_decides_between_number_date_and_time(formats, stored, expect
 def test_dates_load_as_dates(files, cell, options, expected):
     files.load(workbook([cell], **options), "in.xlsx")
     assert values(files) == [expected]
+
+
+def repacked(data, replacements, rename=str):
+    """Return a workbook with strings replaced in its parts and in their names."""
+
+    def replaced(text):
+        for old, new in replacements.items():
+            text = text.replace(old, new)
+        return text
+
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(io.BytesIO(data)) as old, zipfile.ZipFile(buffer, "w") as new:
+        for name in old.namelist():
+            new.writestr(rename(replaced(name)), replaced(old.read(name).decode()))
+    return buffer.getvalue()
+
+
+STRICT = {
+    MAIN: 'xmlns="http://purl.oclc.org/ooxml/spreadsheetml/main"',
+    RELATIONS: "http://purl.oclc.org/ooxml/officeDocument/relationships",
+}
+PACKAGES = {
+    "strict": (STRICT, str),
+    "parts at the root": ({"xl/": ""}, str),
+    "other names": ({"xl/": "a/b/", "workbook.xml": "book2.xml", "styles.xml": "looks.xml"}, str),
+    "only relationships": ({"xl/": "a/", "styles.xml": "looks.xml", "Override": "Other"}, str),
+    "upper case": ({}, str.upper),
+    "backslashes": ({'Target="xl/': 'Target="xl\\'}, lambda name: name.replace("/", "\\")),
+    "leading slashes": ({}, "/{}".format),
+    "dot segments": ({'Target="styles': 'Target="../xl/./looks', "xl/styles": "xl/looks"}, str),
+    "escaped names": ({"sheet1.xml": "a%20b.xml"}, lambda name: name.replace("%20", " ")),
+}
+
+
+@pytest.mark.parametrize("layout", PACKAGES)
+def test_parts_are_found_in_any_valid_package(files, layout):
+    book, buffer = openpyxl.Workbook(), io.BytesIO()
+    for row in ["item", "day"], ["tea", date(2024, 2, 1)]:
+        book.active.append(row)
+    book.save(buffer)
+    files.load(repacked(buffer.getvalue(), *PACKAGES[layout]), "in.xlsx")
+    assert files.rows() == [("tea", date(2024, 2, 1))]
+
+
+def test_strict_shared_strings(files):
+    data = workbook(['<c t="s"><v>0</v></c>'], strings=["<r><t>a</t></r><r><t>b</t></r>"])
+    files.load(repacked(data, STRICT, str.title), "in.xlsx")
+    assert values(files) == ["ab"]
+
+
+def cell_value(cell, code):
+    book = Workbook(io.BytesIO(workbook([cell], formats=[code])))
+    return list(book.rows(book.sheets["data"]))[1][1][1].value
+
+
+@pytest.mark.parametrize(
+    ("stored", "code", "expected"),
+    [
+        ("2024-02-01", 14, "2024-02-01"),
+        ("2024-02-01", 22, "2024-02-01T00:00:00"),
+        ("2024-02-01T00:00:00.000Z", 14, "2024-02-01"),
+        ("2024-02-01T10:10:09.99999979045242825", 22, "2024-02-01T10:10:10"),
+        ("2024-02-01T10:10:09.123456", 22, "2024-02-01T10:10:09.123456"),
+        ("2024-02-01T10:00:00+01:00", 22, "2024-02-01T10:00:00+01:00"),
+        ("1850-02-01", 14, "1850-02-01"),
+        ("17:59:59.99999999999680250", 20, "18:00:00"),
+        ("T18:00:00", 0, "18:00:00"),
+        ("1899-12-30T18:00:00", 20, "18:00:00"),
+        ("1899-12-31T12:00:00", 46, "36:00:00"),
+        ("PT255H10M9.99999999999S", 46, "255:10:10"),
+    ],
+)
+def test_iso_dates(stored, code, expected):
+    assert cell_value(f'<c s="1" t="d"><v>{stored}</v></c>', code) == expected
+
+
+PHONE = r"[&lt;=9999999]###\-####;\(###\)\ ###\-####"
+
+
+@pytest.mark.parametrize(
+    ("code", "stored", "expected"),
+    [
+        ("00000", "2108", "02108"),
+        ("00000", "0", "00000"),
+        ("00000", "1234567", "1234567"),
+        ("00000;@", "2108.0", "02108"),
+        ("[$-409][Blue]00000_)", "2108", "02108"),
+        (r"00000\-0000", "21081234", "02108-1234"),
+        ("000-00-0000", "1234567", "001-23-4567"),
+        ("[&lt;=99999]00000;00000-0000", "2108", "02108"),
+        ("[&lt;=99999]00000;00000-0000", "21081234", "02108-1234"),
+        (PHONE, "5551234", "555-1234"),
+        (PHONE, "6175551234", "(617) 555-1234"),
+        (PHONE, "911", "911"),
+        (r"000\.000\.000\-00", "1234567890", "012.345.678-90"),
+        ('0#" "##" "##" "##" "##', "612345678", "06 12 34 56 78"),
+        ('"No. 0;"0000"/A"', "42", "No. 0;0042/A"),
+        (r"\D\-00000", "1067", "D-01067"),
+        ('"0"#########', "612345678", "0612345678"),
+        (r"\0\00", "7", "007"),
+        ("0000 0000 0000 0000 000", "1.23456789012345E+18", "1234 5678 9012 3450 000"),
+        # Quantities, and values that are no codes.
+        ("00000", "-5", "-5"),
+        ("00000", "1.5", "1.5"),
+        ('00000;-00000;"none"', "0", "0"),
+        *((code, "5", "5") for code in ("0,000", "00.00", "00%", "00E+00", "00/00", '"$"00', "[$€-407]00")),
+        *((code, "1234", "1234") for code in ("# ##0", '0" kg"', '"No. "0', '#,##0;-#,##0;"-"')),
+    ],
+)
+def test_codes_load_as_displayed(code, stored, expected):
+    assert cell_value(f'<c s="1"><v>{stored}</v></c>', code) == expected
+
+
+@pytest.mark.parametrize(("types", "expected"), [({}, "02108-1234"), ({"v": "int64"}, 21081234)])
+def test_a_code_is_a_number_only_in_a_numeric_column(files, types, expected):
+    data = workbook(['<c s="1"><v>21081234</v></c>'], formats=["00000-0000"])
+    files.load(data, "in.xlsx", types=types)
+    files.load(data, "in.xlsx")
+    assert values(files) == [expected] * 2
+
+
+def test_cell_names():
+    assert [cell_name(column, 7) for column in (0, 25, 26, 701, 702)] == ["A7", "Z7", "AA7", "ZZ7", "AAA7"]
+
+
+def test_a_workbook_has_no_encoding(files):
+    assert "--encoding applies only" in str(files.error(workbook([]), "in.xlsx", encoding="cp1252"))
 
 
 def test_rows_stored_out_of_order_are_not_lost(files):

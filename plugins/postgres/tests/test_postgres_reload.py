@@ -115,10 +115,17 @@ def test_a_login_in_progress_keeps_its_channel_binding(server, tmp_path):
         assert accepts(running, files, "reading", user="crescando_readonly")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_password_file_from_windows(tmp_path, encoding):
     (tmp_path / "password").write_bytes(" größe 1\r\n".encode(encoding))
     assert read_password(str(tmp_path / "password")) == " größe 1"
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+def test_a_password_file_must_be_utf8(tmp_path, encoding):
+    (tmp_path / "password").write_bytes("größe\r\n".encode(encoding))
+    with pytest.raises(SpecError, match="save it as UTF-8"):
+        read_password(str(tmp_path / "password"))
 
 
 @pytest.mark.parametrize(("password", "warns"), [("tea pot", False), ("teapot ", True), ("tea\npot", True)])
