@@ -23,6 +23,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -43,8 +44,20 @@ from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _BATCH_BYTES = 4 << 20
+_QUOTED_EVERY = 1000
+"""In CSV, the strings of every such row are quoted.
+
+DuckDB takes quotes for ordinary characters unless it finds one in its sample, the first 20,480 rows.
+"""
+
+_NO_FORMULA = (
+    r"^[\s\xa0]*(?:[-+]*|[=@]|[-+][\d.,'’() \xa0]*\d(?:[eE][-+]?\d+|[.%)])?)[\s\xa0]*$"
+    r"|^[\s\xa0]+[^-=+@－＝＋＠\pZ\pC]"
+)
+"""Strings that only begin like a formula: a lone sign, a numeral such as ``+49 30 123``, or indented text."""
+
 _NEEDS_QUOTES = (
-    rf"[,;|\t\r\n\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)"
+    rf"[,;|\t\r\n\x00\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)"
     r"|^[-+−]?\.?\d[\d.'’\pZ]*(?:[eE][-+]?\d+)?$"
     rf"|^(?:|{TOTAL}|(?i:true|false|[-+]?(?:nan|inf|infinity))|{'|'.join(MARKERS[1:])}|\\N)$"
 )
@@ -281,6 +294,7 @@ def _write(
         names = first.column_names
         exact = pa.array([name != plain_name(name) or name[:1].isdigit() for name in names])
         stream.write((delimiter.join(_csv_strings(pa.array(names), raw, exact).to_pylist()) + "\n").encode())
+    n_rows = 0
     for table in tables:
         for batch in table.to_batches(1 + _BATCH_BYTES * len(table) // max(1, table.nbytes)):
             columns = [x.cast(pa.string()) if x.type == pa.large_string() else x for x in batch.columns]
@@ -293,29 +307,47 @@ def _write(
                     ]
                 lines = concat(*parts, "}")
             else:
-                fields = map(partial(_csv_fields, raw=raw), columns, kinds)
+                numbers, n_rows = n_rows + 1 + np.arange(len(batch)), n_rows + len(batch)
+                is_quoted = pa.array(numbers % _QUOTED_EVERY == 0) if format == "csv" else False
+                fields = map(partial(_csv_fields, raw=raw, always_quoted=is_quoted), columns, kinds)
                 lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
                 if marks_empty:
                     # Loading skips a row of empty fields.
-                    empty = delimiter * (len(names) - 1)
-                    lines = pc.if_else(pc.equal(lines, empty), NULL + empty, lines)
+                    is_empty = pc.equal(lines, delimiter * (len(names) - 1))
+                    lines = pc.if_else(is_empty, delimiter.join(_null_row(columns)), lines)
             if len(lines):
                 joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "\n")
                 stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
+
+
+def _null_row(columns: list[Any]) -> list[str]:
+    """Return the fields of a row that is entirely NULL, of which one must not be empty.
+
+    Among numbers, Booleans or dates, all readers take ``""`` for NULL. Elsewhere it may be the empty string.
+    """
+    fields = [""] * len(columns)
+    for index, column in enumerate(columns):
+        if pa.types.is_primitive(column.type) and column.null_count < len(column):
+            fields[index] = '""'
+            return fields
+    return [NULL, *fields[1:]]
 
 
 def _json_values(array: Any, kind: DataType) -> Any:
     return pc.replace_substring(array, "NaN", '"NaN"') if kind.is_wide_decimal else json_values(array)
 
 
-def _csv_fields(array: Any, kind: DataType, raw: bool) -> Any:
+def _csv_fields(array: Any, kind: DataType, raw: bool, always_quoted: Any) -> Any:
     if array.type != pa.string() or kind.is_wide_decimal:
         return spell(array)
-    return _csv_strings(array, raw or kind is not DataType.STRING)
+    return _csv_strings(array, raw or kind is not DataType.STRING, always_quoted)
 
 
-def _csv_strings(strings: Any, raw: bool, always_quoted: Any = False) -> Any:
+def _csv_strings(strings: Any, raw: bool, always_quoted: Any) -> Any:
     if not raw:
-        strings = pc.if_else(pc.match_substring_regex(strings, "^" + FORMULA), concat("'", strings), strings)
+        is_formula = pc.match_substring_regex(strings, "^" + FORMULA)
+        if pc.any(is_formula).as_py():
+            is_harmless = pc.match_substring_regex(strings, _NO_FORMULA)
+            strings = pc.if_else(pc.and_not(is_formula, is_harmless), concat("'", strings), strings)
     quoted = pc.or_(pc.match_substring_regex(strings, _NEEDS_QUOTES), always_quoted)
     return pc.if_else(quoted, concat('"', pc.replace_substring(strings, '"', '""'), '"'), strings)

@@ -41,7 +41,7 @@ _GROUPED = ("1.234.567", "10.100.100.100")
 _NUMERAL = r".*(?:[.,]0\d|,.*\.|\..*,).*"
 """A number that is unlikely to be a list or a version: 1.05, 1,000 or 1,234.5."""
 _ORDERS = {"dmy": "day", "mdy": "month"}
-_CHANGES = {"spaces": "spaces around strings", "apostrophes": "apostrophes that escape formulas"}
+_CHANGES = {"spaces": "spaces around unquoted strings", "apostrophes": "apostrophes that escape formulas"}
 
 
 def _as_string(name: str) -> str:
@@ -170,6 +170,8 @@ class StringInput:
         self._rules: dict[str, ColumnRule] = {}
         self._decided = Findings()  # The findings of the latest `decide`.
         self._quotes_all = False
+        self._changed: dict[str, dict[str, tuple[int, str]]] = {}
+        """For each of `_CHANGES`, the first line and value that it altered in each column."""
         if layout:
             self._add([name for name in layout.names if name not in layout.unnamed])
 
@@ -218,6 +220,8 @@ class StringInput:
         self._decided = Findings(unit=self._findings.unit, files=self._findings.files)
         # Quotes mark strings only if the writer omits them somewhere.
         is_selective = not self._layout or any("unquoted" in each.facts for each in profiles)
+        if self._layout and len(self._layout.header) == 1 and not self._layout.quotes_all:
+            is_selective = True  # A single column of strings has no other field to show it than its name.
         families = {each: self._family(each, is_selective) for each in profiles}
         marks = {mark for each in profiles if families[each] == "number" for mark in each.marks()}
         dated = [each for each in profiles if families[each] == "date"]
@@ -263,6 +267,12 @@ class StringInput:
         """Add the final decisions to the findings."""
         self._findings.notes |= self._decided.notes
         self._findings.warnings |= self._decided.warnings
+        for change, columns in self._changed.items():
+            line, value = min(columns.values())
+            self._findings.warnings[change] = (
+                f"removed {_CHANGES[change]} in {', '.join(map(repr, columns))}, "
+                f"first from {shown(value)} on {self._findings.location(line)}; --raw keeps them"
+            )
 
     def _declared(self, fields: Fields, array: Any, lines: Indices) -> Any:
         if array.type != pa.string():
@@ -281,13 +291,11 @@ class StringInput:
         if rule.type is not DataType.STRING:
             return fields.typed(rule, self._options.timezone)
         array, changed = fields.as_written().strings(rule, verbatim=self._options.raw or not self._layout)
+        if self._columns.form(fields.name) is UUID:
+            return array  # Spaces are no part of the value.
         for change, indices in changed.items():
-            if len(indices) and change not in self._findings.notes:
-                self._findings.notes[change] = (
-                    f"removed {_CHANGES[change]}, "
-                    f"as on {self._findings.location(fields.example(indices)[0])}, "
-                    f"column {fields.name!r} (--raw keeps them)"
-                )
+            if len(indices) and fields.name not in self._changed.setdefault(change, {}):
+                self._changed[change][fields.name] = fields.example(indices)
         return array
 
     def _family(self, profile: _Profile, is_selective: bool) -> str:

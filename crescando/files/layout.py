@@ -165,7 +165,7 @@ def find_header(
         names, start = list(options.names or known or numbered), first.start
     else:
         findings.notes["header"] = f"header: {unit} {line}"
-        names, start = list(options.names) or _names(first, quotes_all, known, options), first.stop
+        names, start = list(options.names) or _names(first, quotes_all, known, options, findings), first.stop
         if delimiter and any(delimiter in x and re.search(r"[\r\n]", x) for x in first.fields):
             findings.warnings["header"] = f"line {line}: a quoted name {STRAY_QUOTE}"
         if (delimiter and not options.names) and any(
@@ -189,10 +189,14 @@ def find_header(
     )
 
 
-def _names(header: CsvRecord, quotes_all: bool, known: Collection[str], options: Options) -> list[str]:
+def _names(
+    header: CsvRecord, quotes_all: bool, known: Collection[str], options: Options, findings: Findings
+) -> list[str]:
     names = []
     for name, quoted in zip(header.fields, header.quoted, strict=True):
         if quoted and not options.raw and re.match("'" + FORMULA, name):
+            change = f"removed the apostrophe that escapes the column name {shown(name)}; --raw keeps it"
+            findings.warnings["escaped name", name] = change
             name = name[1:]
         is_exact = options.raw or name in known or (quoted and not quotes_all)
         names.append(name if is_exact else plain_name(name))

@@ -2,10 +2,13 @@ import csv
 import io
 import json
 import os
+import random
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import zip_longest
 
+import duckdb
+import pandas as pd
 import pytest
 
 import crescando
@@ -14,7 +17,8 @@ from crescando.errors import FileError
 from crescando.files import write_answer
 from tests.tiny_pages import tiny_pages
 
-FORMULAS = ["=1+1", "-2", "+A1", "@x", "\t=1", " =1", "'=1", "''-1"]
+FORMULAS = ["=1+1", "-2+3", "+A1", "@x", "\t=1", " =1", "'=1", "''-1"]
+NO_FORMULAS = ["+4930123", "-5.2", "-1,234.5", "-1e-3", "-5%", "+49 (30) 123", " -2", "-", "--", "\tx", "a=1"]
 COLUMNS = {
     "=Name ": ["", "NA", "\\N", " ", 'a,"b"\r\n;', "é\0\\", "Total", "'a", *FORMULAS],
     "Id": [-(2**63), 2**63 - 1],
@@ -78,6 +82,53 @@ def test_formulas_are_escaped_in_strings_and_names_only(store, prefix):
     header, *rows = csv.reader(written(answer, "csv", raw=not prefix))
     assert header == [prefix + "=h", "n"]
     assert sorted(rows) == sorted([prefix + each, "-1"] for each in FORMULAS)
+
+
+def read_by_peers(path):
+    """Return the rows that pandas and DuckDB read with default options."""
+    frame = pd.read_csv(path).astype(object)
+    with duckdb.connect() as connection:
+        rows = connection.read_csv(str(path)).fetchall()
+    assert list(frame.where(frame.notna(), None).itertuples(index=False, name=None)) == rows
+    return rows
+
+
+@pytest.mark.parametrize("suffix", ["csv", "tsv"])
+def test_only_formulas_are_escaped(store, tmp_path, suffix):
+    path = tmp_path / f"out.{suffix}"
+    table = create(store, {"s": NO_FORMULAS, "n": list(range(len(NO_FORMULAS)))})
+    crescando.export_file(store, table.select(order_by=["n"]), path)
+    if suffix == "csv":
+        assert read_by_peers(path) == table.select(order_by=["n"]).rows()
+    assert "'" not in path.read_text()
+    assert not crescando.load_file(store, path, "b").warnings
+    assert contents(store, "b") == contents(store, "a")
+
+
+def test_a_single_column_of_numerals_loads_back_as_strings(store, tmp_path):
+    table = create(store, {"s": ["-5.2", "-7.0"]})
+    crescando.export_file(store, table, tmp_path / "out.csv")
+    crescando.load_file(store, tmp_path / "out.csv", "b")
+    assert contents(store, "b") == contents(store, "a")
+
+
+@pytest.mark.parametrize("late", ["+4930123", "a,b", 'say "hi"', "a\nb"])
+def test_peers_read_a_file_that_needs_its_first_quote_late(store, tmp_path, late):
+    table = create(store, {"n": list(range(21_001)), "s": ["plain"] * 21_000 + [late]})
+    answer = table.select(order_by=["n"])
+    crescando.export_file(store, answer, tmp_path / "out.csv")
+    assert read_by_peers(tmp_path / "out.csv") == answer.rows()
+
+
+def test_random_strings_load_back_and_no_formula_is_bare(store, tmp_path):
+    rng, path = random.Random(1), tmp_path / "out.csv"
+    strings = ["".join(rng.choices("''+-=@ \t\r\n\xa0\0\",.(1e＝A", k=rng.randrange(6))) for _ in range(5000)]
+    crescando.export_file(store, create(store, {"s": strings, "n": list(range(5000))}), path)
+    with path.open(newline="") as file:
+        fields = [field.strip() for field, _ in csv.reader(file)]
+    assert not [x for x in fields if x.startswith(("=", "+", "-", "@", "＝")) and "A" in x]
+    assert "removed apostrophes that escape formulas in 's'" in str(crescando.load_file(store, path, "b"))
+    assert contents(store, "b") == contents(store, "a")
 
 
 def test_json_is_strict(store):

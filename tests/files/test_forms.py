@@ -9,11 +9,14 @@ import random
 import zipfile
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
 
+import crescando
 from crescando import DataType
+from crescando.errors import FileError
 from tests.scale import quick_cases
 
 CLEAN = "id,city,zip_code,price,day\n1,Zürich,08001,1234.5,2024-01-31\n2,Köln,50667,,2024-02-03\n"
@@ -72,7 +75,7 @@ FORMS = {
     "month first": dated("1/31/2024", "2/3/2024"),
     "dots": dated("2024/01/31", "03.02.2024"),
     "month names": dated("31-JAN-2024", '"February 3, 2024"'),
-    **{name: CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252")},
+    "byte order mark": CLEAN.encode("utf-8-sig"),
     **{name: compress(CLEAN.encode()) for name, compress in COMPRESSORS.items()},
 }
 
@@ -81,6 +84,63 @@ FORMS = {
 def test_form_gives_the_clean_table(files, form):
     assert files.load(FORMS[form]).schema.column_names == ("id", "city", "zip_code", "price", "day")
     assert repr(files.rows()) == repr(ROWS)
+
+
+TEXTS = {
+    "in.csv": "id,city\n1,{}\n",
+    "in.jsonl": '\n{{"id": 1, "city": "{}"}}\n',
+    "in.json": '[\n{{"id": 1, "city": "{}"}}]',
+}
+
+
+@pytest.mark.parametrize("name", TEXTS)
+@pytest.mark.parametrize(
+    ("encoding", "city", "line"),
+    [
+        ("cp1252", "Köln", 2),
+        ("cp1250", "Łódź", 2),
+        ("utf-16", "Bonn", 1),
+        ("utf-16-le", "Bonn", 1),
+        ("utf-16-be", "Bonn", 1),
+        ("utf-32", "Köln", 1),
+    ],
+)
+def test_another_encoding_needs_the_option(files, name, encoding, city, line):
+    content = TEXTS[name].format(city).encode(encoding)
+    error = files.error(content, name)
+    assert (error.line, "--encoding" in error.problem) == (line, True)
+    assert not files.load(content, name, encoding=encoding).warnings
+    assert files.rows() == [(1, city)]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_byte_order_mark_is_no_part_of_the_first_name(files, encoding):
+    assert files.load(f"\ufeff{CLEAN}".encode(encoding), encoding=encoding).schema.column_names[0] == "id"
+
+
+def test_changed_strings_are_reported(files):
+    warnings = files.load("""id,a,b,"'=c"\n1,x,"'-x",z\n2, x ,y ,z\n""").warnings
+    assert files.rows() == [(1, "x", "-x", "z"), (2, "x", "y", "z")]
+    assert warnings == (
+        """removed the apostrophe that escapes the column name "'=c"; --raw keeps it""",
+        "removed spaces around unquoted strings in 'a', 'b', first from ' x ' on line 3; --raw keeps them",
+        """removed apostrophes that escape formulas in 'b', first from "'-x" on line 2; --raw keeps them""",
+    )
+
+
+@pytest.mark.parametrize("url", ["s3://b/in.csv", "s3:/b/in.csv", "git+ssh://me:secret@b/in.csv", "file:/in"])
+def test_a_url_is_not_a_local_path(files, monkeypatch, url):
+    files.load(CLEAN)
+    monkeypatch.chdir(files.folder)
+    Path(url).parent.mkdir(parents=True)
+    Path(url).write_text(CLEAN)
+    for path in (url, Path(url)):
+        with pytest.raises(FileError, match="not a URL") as raised:
+            crescando.load_file(files.store, path, "t")
+        assert "secret" not in str(raised.value)
+        with pytest.raises(FileError, match="not a URL"):
+            crescando.export_file(files.store, "t", path, format="jsonl")
+    assert (Path(url).read_text(), files.rows()) == (CLEAN, ROWS)
 
 
 @pytest.mark.parametrize(
@@ -169,7 +229,7 @@ def test_na_is_null_except_among_two_letter_codes(files):
     ],
 )
 def test_last_row_decides_how_the_first_is_read(files, small_blocks, early, late, expected):
-    files.load(column(*[early] * 60, late).encode("cp1252"))
+    files.load(column(*[early] * 60, late))
     assert [value for _, value in files.rows()] == [expected[0]] * 60 + [expected[1]]
 
 
@@ -202,9 +262,11 @@ def test_last_row_decides_how_the_first_is_read(files, small_blocks, early, late
         ("1,a\n2,b\n", {}, 1, None, "--no-header"),
         ("a,n\nx,1\ny,2\nTotal,3\n\n", {}, 4, "a", "--skip-footer"),
         (column("é", *["a"] * 60).encode() + b"9\t\xe9\n", {}, 63, None, "--encoding"),
-        (column("é", *["a"] * 60).encode("cp1252") + "9\té\n".encode(), {}, 63, None, "--encoding"),
+        (column("é", *["a"] * 60).encode("cp1252") + "9\té\n".encode(), {}, 2, None, "--encoding"),
         (column("Москва").encode("cp1251"), {}, 2, None, "--encoding"),
-        (CLEAN.encode("utf-16")[:-1], {}, 3, None, "utf-16"),
+        (CLEAN.encode("utf-16")[:-1], {"encoding": "utf-16"}, 3, None, "not valid utf-16"),
+        (CLEAN.encode("utf-16-le"), {"encoding": "utf-16"}, 1, None, "utf-16-le"),
+        ("имя\nЯ\n".encode("utf-16-le"), {"header": True}, 1, None, "--encoding"),
         ("", {}, None, None, "no header"),
         (zipped("a", ["a.csv", "b.csv"]), {}, None, None, "2 data files"),
         (zipped("a", ["[Content_Types].xml"]), {}, None, None, "workbook"),
@@ -217,6 +279,7 @@ def test_last_row_decides_how_the_first_is_read(files, small_blocks, early, late
         ('{"a":"\\udc00"}\n', {}, 1, None, "Unicode"),
         ('[{"a":1}]', {"format": "jsonl"}, 1, None, "one JSON object per line"),
         ('{"a":1}', {"skip": 1}, None, None, "does not apply"),
+        ('{"a":1}', {"quote": "'"}, None, None, "--quote does not apply"),
     ],
     ids=lambda value: ascii(value)[:20] if isinstance(value, str) else "",
 )
@@ -261,7 +324,7 @@ def test_random_fields_across_block_boundaries(files, small_blocks, encoding):
     rng, buffer = random.Random(encoding), io.StringIO()
     rows = [(n, "".join(rng.choices('ab ,""\r\n\0é😀\ufeff', k=rng.randint(1, 40)))) for n in range(120)]
     csv.writer(buffer).writerows([("id", "v"), *rows])
-    files.load(buffer.getvalue().encode(encoding), raw=True)
+    files.load(buffer.getvalue().encode(encoding), encoding=encoding, raw=True)
     assert files.rows() == rows
 
 
