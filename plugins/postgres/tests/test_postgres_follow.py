@@ -115,7 +115,7 @@ def test_column_lists_row_filters_and_generated_columns(pair, caplog):
     assert pair.change("UPDATE t SET id = 14 - id WHERE id > 1; INSERT INTO g VALUES (2)", **queries) == 0
     pair.change("UPDATE t SET id = 21 WHERE id = 1", **queries)
     pair.change("ALTER PUBLICATION p SET TABLE t, g", "t")
-    pair.change("ALTER TABLE g ALTER twice DROP EXPRESSION", g="SELECT * FROM ONLY g")
+    pair.change("ALTER TABLE g ALTER twice DROP EXPRESSION", "ONLY g")
 
 
 @quick_cases("True")

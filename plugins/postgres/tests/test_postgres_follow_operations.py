@@ -172,6 +172,8 @@ def test_a_table_with_children_is_read_only_without_them(pair):
         both.agree("SELECT * FROM ONLY t ORDER BY id", "SELECT count(*) FROM ONLY t")
         both.run("CREATE TEMP VIEW family AS SELECT * FROM ONLY t UNION ALL TABLE child")
         both.agree("TABLE family ORDER BY id")
+        with both.ours.cursor().copy("COPY t (id) TO STDOUT") as copy:
+            assert sorted(copy.rows()) == [("1",), ("2",)]
     pair.store.sql("CREATE TABLE own AS WITH w AS (SELECT id FROM child) SELECT id FROM w")
     for write in ("INSERT INTO own SELECT id FROM t", "CREATE TABLE other AS SELECT id FROM t"):
         with pytest.raises(StatementError, match="child tables"):

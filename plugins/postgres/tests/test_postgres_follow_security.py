@@ -7,6 +7,7 @@ from crescando_postgres.follow import Follower, FollowError, unfollow
 from msgspec.structs import replace
 from postgres_pair import PARTED, UNMERGED, Sessions, served
 
+import crescando
 from crescando.catalog.source_objects import objects_of
 from crescando.mirror import Mirror
 
@@ -167,6 +168,16 @@ def test_tables_stay_secured_without_a_follower_and_after_it(pair, dash):
     unfollow(pair.store, pair.source.url, "p")
     assert is_denied(pair.server, dash, "TABLE pay")
     assert not is_denied(pair.server, dash, "TABLE open")
+
+
+def test_a_restored_table_stays_secured(pair, dash, tmp_path):
+    pair.start(f"{PAY}; {SECURE}")
+    pair.check()
+    crescando.backup(pair.store, tmp_path / "backup")
+    with crescando.open() as store:
+        crescando.restore(store, tmp_path / "backup")
+        with ServerThread(store) as server:
+            assert [is_denied(server, dash, f"TABLE {each}") for each in ("pay", "open")] == [True, False]
 
 
 def test_the_read_only_login_is_restricted_too(pair):
