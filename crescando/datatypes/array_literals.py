@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from crescando.datatypes.registry import DataError
+from crescando.datatypes.registry import DataError, StoreLimitError
 
 ELEMENTS_MAX = 1 << 20
 """The maximum number of elements in an array."""
@@ -16,6 +16,8 @@ SPACE = " \t\n\r\v\f"
 _BOUNDS = r"(?a)\[(?:([+-]?\d{1,10}):)?([+-]?\d{1,10})\]\s*=\s*"
 _ELEMENT = r"""(?as)\s*+(?:"((?:[^"\\]++|\\.)*+)"|((?:\s*+(?:[^\s"\\{},]++|\\.))++))\s*+(,|\}\Z)"""
 _NESTED = r"(?a)\{\s*\{|\[[^]]*\]\["
+_UNUSUAL_BOUNDS = r"(?a)\[[-+\d:]*(?:\d{11}|\]\s+\[)"
+"""PostgreSQL also reads bounds with many leading zeros, and space between dimensions."""
 _SPECIAL = frozenset(SPACE + '"\\{},')
 
 
@@ -81,7 +83,8 @@ def split_array(string: str) -> list[Any]:
         if found[3] == "}" and (not bounds or int(bounds[2]) - lower + 1 == len(elements)):
             return starting_at(lower, elements)
         at = found.end()
-    raise DataError("22P02", f'malformed array literal: "{string[:100]}{"..." * (len(string) > 100)}"')
+    error = StoreLimitError if re.match(_UNUSUAL_BOUNDS, rest) else DataError
+    raise error("22P02", f'malformed array literal: "{string[:100]}{"..." * (len(string) > 100)}"')
 
 
 def join_array(strings: list[Any]) -> str:

@@ -9,11 +9,15 @@ from decimal import Decimal
 
 import numpy as np
 
-from crescando.datatypes.registry import DataError
+from crescando.datatypes.registry import DataError, StoreLimitError
 from crescando.datatypes.vardecimal import UNROUNDED
 
 _NUMBER = re.compile(r"(?ai)\s*+([+-]?(?:(\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?|inf|infinity|nan))\s*+")
+_ONLY_IN_C = r"(?ai)\s*[+-]?(?:0x(?:[\da-f]++\.?[\da-f]*+|\.[\da-f]++)(?:p[+-]?\d++)?|nan\(\w*\))\s*"
+"""The other spellings that PostgreSQL reads with ``strtod``."""
 _FLOAT4 = struct.Struct(">f")
+_FLOAT4_MIDPOINT_MAX = float.fromhex("0x1.ffffffp127")
+"""Numbers below it round to a finite ``real``."""
 
 
 def float8_text(value: float) -> str:
@@ -62,12 +66,15 @@ def parse_float(string: str, *, is_real: bool) -> float:
     """Parse a ``real`` or a ``double precision``."""
     name = "real" if is_real else "double precision"
     if not (found := _NUMBER.fullmatch(string)):
-        raise DataError("22P02", f'invalid input syntax for type {name}: "{string:.100}"')
+        error = StoreLimitError if re.fullmatch(_ONLY_IN_C, string) else DataError
+        raise error("22P02", f'invalid input syntax for type {name}: "{string:.100}"')
     value = float(found[1])
     if is_real and value and math.isfinite(value):
         value = _nearest_float4(value, found[1])
     if found[2] and (math.isinf(value) or (value == 0 and found[2].strip("0."))):
-        raise DataError("22003", f'"{string:.100}" is out of range for type {name}')
+        # Rounding in two steps overflows just below the midpoint.
+        error = StoreLimitError if 1 < abs(float(found[1])) <= _FLOAT4_MIDPOINT_MAX else DataError
+        raise error("22003", f'"{string:.100}" is out of range for type {name}')
     return value
 
 

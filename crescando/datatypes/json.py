@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.datatypes.registry import DataError
+from crescando.datatypes.registry import DataError, StoreLimitError
 
 DEPTH_MAX = 128
 """Checked before parsing, and low enough that recursion over a tree never exhausts Python's stack."""
@@ -136,7 +136,9 @@ def tree_of(document: str) -> Any:
                 if (budget := budget - abs(size)) < 0:
                     raise DataError("54000", "the exponents of the numbers in a jsonb value are too large")
                 return value
-        raise DataError("22003", "value overflows numeric format")
+        # PostgreSQL permits zero a larger exponent.
+        error = DataError if digits.strip("-0.") or exponent.startswith("-") else StoreLimitError
+        raise error("22003", "value overflows numeric format")
 
     return decoded(document, decoder(number))
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from crescando.datatypes.registry import DataError, Descriptor, PostgresType, register
+from crescando.datatypes.registry import DataError, Descriptor, PostgresType, StoreLimitError, register
 
 _LENGTH_MAX = 100
 
@@ -79,11 +79,29 @@ def parse(string: str, name: str) -> Address:
     if len(string) <= _LENGTH_MAX:
         found = _version_6(string) if ":" in string else _version_4(string, is_cidr=name == "cidr")
     if found is None or found.prefix > found.width:
-        raise DataError("22P02", f'invalid input syntax for type {name}: "{string[:_LENGTH_MAX]}"')
+        error = StoreLimitError if _is_unusual_spelling(string, name) else DataError
+        raise error("22P02", f'invalid input syntax for type {name}: "{string[:_LENGTH_MAX]}"')
     if name == "cidr" and found != found.network:
         hint = f"It has bits set after the prefix; use {found.network.with_prefix}, or the type inet."
         raise DataError("22P02", f'invalid cidr value: "{string}"', hint=hint)
     return found
+
+
+def _is_unusual_spelling(string: str, name: str) -> bool:
+    """Return whether PostgreSQL reads a string that `parse` does not."""
+    if ":" in string:
+        # Octets can be missing in an IPv4 suffix, as in ``::1.2``.
+        found = re.fullmatch(r"(?a)(.*:)(\d*(?:\.\d*){1,3})(/\d{1,3}|)", string[: _LENGTH_MAX + 1])
+        if not found:
+            return False
+        octets = [each or "0" for each in f"{found[2]}...".split(".")[:4]]
+        address = _version_6(found[1] + ".".join(octets) + found[3])
+    elif re.fullmatch(r"(?ai)0x[\da-f]{1,8}(?:/\d+)?", string):
+        return name == "cidr"
+    else:
+        unpadded = re.sub(r"(?a)\b0+(?=\d)", "", string)
+        address = _version_4(unpadded, is_cidr=name == "cidr") if len(unpadded) <= _LENGTH_MAX else None
+    return address is not None and address.prefix <= address.width
 
 
 def _version_4(string: str, *, is_cidr: bool) -> Address | None:

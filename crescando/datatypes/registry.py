@@ -23,6 +23,18 @@ class DataError(PostgresError, ValueError):
     """An invalid value. In a scan it becomes the row error with the same SQLSTATE."""
 
 
+class StoreLimitError(DataError):
+    """A value that PostgreSQL may accept, but that exceeds a range or the grammar of the store.
+
+    It has the SQLSTATE of an invalid value, but must never be skipped or reported as one.
+    """
+
+
+def is_invalid_input(error: PostgresError) -> bool:
+    """Return whether an error in reading a value means that PostgreSQL rejects the value too."""
+    return error.sqlstate.startswith("22") and not isinstance(error, StoreLimitError)
+
+
 class PostgresType(NamedTuple):
     """An entry of ``pg_type``, with its name in SQL and its other spellings.
 

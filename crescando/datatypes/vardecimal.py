@@ -19,7 +19,15 @@ from functools import partial
 from typing import Any
 
 from crescando.datatypes.numbers import NUMERIC
-from crescando.datatypes.registry import DIGITS_MAX, PRECISION_MAX, DataError, DataType, Descriptor, register
+from crescando.datatypes.registry import (
+    DIGITS_MAX,
+    PRECISION_MAX,
+    DataError,
+    DataType,
+    Descriptor,
+    StoreLimitError,
+    register,
+)
 
 PLACES_MAX = 1_000
 """The maximum number of digits of a vardecimal on each side of the point."""
@@ -35,7 +43,7 @@ _NUMBER = r"(?ai)[+-]?(?:(?:\d++\.?\d*+|\.\d++)(?:e[+-]?(\d++))?|inf|infinity)|n
 
 def _overflow() -> DataError:
     detail = f"A numeric has at most {PLACES_MAX:,} digits on each side of the point."
-    return DataError("22003", "value overflows numeric format", detail=detail)
+    return StoreLimitError("22003", "value overflows numeric format", detail=detail)
 
 
 def scale_of(value: Decimal) -> int:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from crescando.common.dates import dt
 from crescando.datatypes import datetimes
-from crescando.datatypes.registry import POSTGRES, STORED_AS, DataError
+from crescando.datatypes.registry import POSTGRES, STORED_AS, DataError, StoreLimitError
 from crescando.datatypes.temporal.units import (
     DAY,
     DAY_NAMES,
@@ -53,7 +53,34 @@ _TOKEN = rf"""(?ax)
   | (?P<offset>[-+]\s*\d[-\d:.]*)
   | (?P<invalid>[-+.]|[^ -~\s])
 """
+_DAY_OF_YEAR = r"(?as) *\d{4}\.\d{3} +[\dTt]"
+"""A date such as 1999.008 before a time."""
 _YMD = ("year", "month", "day")
+
+_END_YEARS = {"date": 5_874_898, "timestamp": 294_277, "timestamptz": 294_277}
+"""The first year that PostgreSQL's types lack. They begin with Julian day 0."""
+
+_OTHER_ABBREVIATIONS = """
+    acsst act acwst aesst almst almt amst amt anast anat arst art awsst azost azot azst azt bdst bnt bort
+    bra btt cadt cast cct chadt chast chut ckt clt cxt davt ddut easst east egst egt fjst fjt fkst fkt fnst
+    fnt galt gamt gest get gft gilt gyt iot irkst irkt jayt kdt kgst kgt kost krast krat lhdt lhst ligt lint
+    lkt magst magt mart mawt metdst mht mpt must mut mvt nft novst novt nut omsst omst petst pett pgt pkst
+    pmdt pmst pont pwt pyst pyt ret sadt sct taht tft tjt tkt tmt tot trut tvt ulast ulat uyst uzst vet
+    vlast vlat volt vut wadt wakt wast wdt wft wgst wgt xjt yakst yakt yapt yekst yekt
+"""
+"""The abbreviations of zones that PostgreSQL has by default, in addition to `ABBREVIATIONS`."""
+
+_POSIX_OFFSET = r"[-+]?0*(?:1[0-5]\d|16[0-7]|\d\d?)(?::\d+){0,2}"
+_OTHER_POSIX = rf"[^-+\d]+{_POSIX_OFFSET}(?:[^-+\d]+(?:{_POSIX_OFFSET})?)?"
+"""In a POSIX specification, PostgreSQL permits any names and any number of leading zeros."""
+
+
+class _UnsupportedSpellingError(ValueError):
+    """The string is valid in PostgreSQL."""
+
+
+class _UnsupportedTimeError(OverflowError):
+    """The value is within the range of PostgreSQL's type."""
 
 
 class Host(NamedTuple):
@@ -80,18 +107,25 @@ def parse_datetime(string: str, name: str, zone: Zone, host: Host | None = None,
         else:
             stored = _Reader(string, name, zone, host, order).value()
         if not STORED_AS[name].descriptor.admits(stored):
-            raise OverflowError
+            raise _UnsupportedTimeError if _is_in_postgres_range(stored, name) else OverflowError
     except DataError:
         raise
-    except ValueError:
+    except ValueError as cause:
         title = POSTGRES[name].title if name == "timestamptz" else name
         example = "23:59:59" if name == "time" else "2024-12-31 or 2024-12-31 23:59:59+00"
         message = f"invalid input syntax for type {title}: {_quoted(string)}"
-        raise DataError("22007", message, hint=f"Write it as in {example}.") from None
-    except OverflowError:
+        error = StoreLimitError if isinstance(cause, _UnsupportedSpellingError) else DataError
+        raise error("22007", message, hint=f"Write it as in {example}.") from None
+    except OverflowError as cause:
+        error = StoreLimitError if isinstance(cause, _UnsupportedTimeError) else DataError
         message = f"date/time field value out of range: {_quoted(string)}"
-        raise DataError("22008", message, detail=RANGE_HINT * (name != "time")) from None
+        raise error("22008", message, detail=RANGE_HINT * (name != "time")) from None
     return stored
+
+
+def _is_in_postgres_range(stored: int, name: str) -> bool:
+    day = stored if name == "date" else stored // DAY
+    return name != "time" and -JULIAN_EPOCH <= day < day_number(_END_YEARS[name])
 
 
 def _quoted(string: str) -> str:
@@ -117,17 +151,23 @@ class _Reader:
         self._fields: dict[str, int] = {}
         self._has_month_name = self._has_short_year = self._has_zone_name = False
         self._order, self._prefix = order, ""
+        self._is_julian = False
+        self._refusal: type[Exception] | None = None
 
     def value(self) -> int:
-        if len(self._string.strip(" ")) > _LENGTH_MAX or not self._string.isascii():
+        if len("".join(self._string.split())) > 2 * _LENGTH_MAX or not self._string.isascii():
             raise ValueError
+        if len(self._string.strip(" ")) > _LENGTH_MAX:
+            self._refuse_later()
         tokens = [(each.lastgroup, each[0]) for each in re.finditer(_TOKEN, self._string.lower())]
         kinds, fields = [kind for kind, _ in tokens], self._fields
         for n, (kind, token) in enumerate(tokens):
             prefix, self._prefix = self._prefix, ""
             if kind == "invalid":
-                raise ValueError
-            if prefix.startswith("j") and kind in ("number", "date"):
+                if token == "." or tokens[n + 1 : n + 2] != [("word", "infinity")]:
+                    raise ValueError
+                self._refuse_later()
+            elif prefix.startswith("j") and kind in ("number", "date"):
                 self._julian(token)
             elif kind == "clock":
                 self._clock(token)
@@ -135,6 +175,9 @@ class _Reader:
                 self._offset("".join(token.split()))
             elif kind == "word":
                 self._word(token)
+            elif self._name == "time" and not n and self._host and re.match(_DAY_OF_YEAR, self._string):
+                self._refuse_later()
+                self._date(token)
             elif kind == "number":
                 self._compact_clock(token) if prefix or self._name == "time" else self._number(token)
             elif self._name == "time":
@@ -142,7 +185,19 @@ class _Reader:
                 self._date(token) if is_date else self._after_date(token)
             else:
                 self._after_date(token) if prefix or fields.keys() >= {"month", "day"} else self._date(token)
-        return self._stored()
+        stored = self._stored()
+        if self._refusal:
+            raise self._refusal
+        return stored
+
+    def _refuse_later(self, error: type[Exception] = _UnsupportedSpellingError) -> None:
+        """Note a part that only PostgreSQL reads. The rest of the string decides whether it is valid there.
+
+        A storage process stops at once, because replicas of all releases must report the same error.
+        """
+        if self._host is None:
+            raise error
+        self._refusal = error
 
     def _stored(self) -> int:
         fields = self._fields
@@ -170,7 +225,11 @@ class _Reader:
         year, month, day = (fields.get(name, 1) for name in _YMD)
         if self._has_short_year:
             year += 2000 if year < 70 else 1900
-        if not (0 < year <= 10_000 and 1 <= month <= 12 and 1 <= day <= 31):
+        if self._is_julian and (year <= 0 or (fields.get("bc") and self._name != "time")):
+            self._refuse_later(_UnsupportedTimeError)
+            year = 4  # Any leap year lets the check of the other fields continue.
+        year_max = _END_YEARS["date"] if self._host else 10_000  # As in `_refuse_later`.
+        if not (0 < year <= year_max and 1 <= month <= 12 and 1 <= day <= 31):
             raise OverflowError
         if not all(name in fields for name in _YMD):
             return None
@@ -214,8 +273,9 @@ class _Reader:
             self._set(clock=0, offset=0)
         elif word == "epoch":
             self._set(year=1970, month=1, day=1, offset=0)
-        elif word in ("infinity", "-infinity"):
-            raise ValueError if self._name == "time" else OverflowError
+        elif word.lstrip("-+") == "infinity" and self._name != "time":
+            self._refuse_later(_UnsupportedSpellingError if word[0] == "+" else _UnsupportedTimeError)
+            self._set(year=1970, month=1, day=1, clock=0, offset=0)
         elif word in RELATIVE:
             now = self._required_host().now()
             day, clock = divmod(local := self._zone.local(now), DAY)
@@ -223,7 +283,16 @@ class _Reader:
             if word == "now":
                 self._set(clock=clock, offset=local - now)
         elif word not in ("at", "on"):
-            self._set_zone(self._host.zone(word) if self._host else None)
+            self._zone_word(word)
+
+    def _zone_word(self, word: str) -> None:
+        if self._host and (zone := self._host.zone(word)):
+            self._set_zone(zone)
+        elif word in _OTHER_ABBREVIATIONS.split() or self._zone.has_abbreviation(word):
+            self._refuse_later()
+            self._set(offset=0)
+        else:
+            raise ValueError
 
     def _required_host(self) -> Host:
         if self._host is None:
@@ -231,9 +300,7 @@ class _Reader:
             raise DataError("0A000", message)
         return self._host
 
-    def _set_zone(self, zone: Zone | None) -> None:
-        if zone is None:
-            raise ValueError
+    def _set_zone(self, zone: Zone) -> None:
         self._set(offset=0)
         self._zone, self._has_zone_name = zone, True
 
@@ -244,6 +311,9 @@ class _Reader:
             self._compact_clock(token[:at])
         elif zone := (not self._host and posix_zone(token)) or self._required_host().zone(token):
             self._set_zone(zone)
+        elif re.fullmatch(_OTHER_POSIX, token):
+            self._refuse_later()
+            self._set(offset=0)
         else:
             raise unknown_zone(token)
 
@@ -251,6 +321,7 @@ class _Reader:
         number, minus, offset = token.partition("-")
         whole, point, fraction = number.partition(".")
         self._set_day(int(whole) - JULIAN_EPOCH)
+        self._is_julian = True
         if point:
             self._set(clock=int(float(f"0.{fraction}") * DAY))
         if minus:
@@ -307,7 +378,13 @@ class _Reader:
         whole, _, fraction = token.partition(".")
         if len(whole) not in (4, 6) or "clock" in self._fields:
             raise ValueError
-        self._clock(f"{whole[:2]}:{whole[2:4]}:{whole[4:]}.{fraction}")
+        try:
+            self._clock(f"{whole[:2]}:{whole[2:4]}:{whole[4:]}.{fraction}")
+        except OverflowError:
+            if self._name == "time":
+                raise
+            self._refuse_later(_UnsupportedTimeError)  # After a date, PostgreSQL does not check these fields.
+            self._set(clock=0)
 
     def _offset(self, token: str) -> None:
         if not (found := re.match(r".(\d+)(?::(\d*)(?::(\d*))?)?", token)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from crescando.datatypes.registry import DataError
+from crescando.datatypes.registry import DataError, StoreLimitError
 from crescando.datatypes.temporal.units import (
     DAY,
     HOUR,
@@ -28,6 +28,16 @@ _ISO_NUMBER = r"-?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
 _ISO_UNITS = {"Y": "year", "M": "month", "D": "day", "W": "week"}, {"H": "hour", "M": "minute", "S": "second"}
 _JOINED = r"[a-z][-/.]|(?<![a-z])(?!(?:[dhmsy]|mon|dec)[+\d])[a-z]+[+\d]"
 """PostgreSQL takes such a word for the start of a date."""
+_RESPELLINGS = {
+    r"(?i)(?<![a-z])(?:at|on)(?![a-z])": " ",
+    r"(?i)^[ @]*(?:[-+] ?)?infinity[ :]*$": "0",
+    r"(?<![\d.])0{9,}": "0",
+    r"(\d-)(?!\d)": r"\g<1>0 ",
+    r"(?<![\d:])(\d+[-.]\d+):|(\d-\d+)(?=\.)": r"\1\2 ",
+    r"^(P.*?)0[xX][\da-fA-F.]+": r"\g<1>0",
+    r"^(P.*?T).*T|^(P)-": r"\1\2",
+}
+"""Replacements that turn what only PostgreSQL reads into some interval that `parse_interval` reads."""
 _DAYS = {"day": 1, "week": 7}
 
 _Part = tuple[int, int, int, int]
@@ -37,20 +47,36 @@ _Part = tuple[int, int, int, int]
 def parse_interval(string: str, fields: str = "") -> Span:
     """Parse an interval. `fields`, as in ``day to hour``, supplies the unit of a final number."""
     try:
-        if len(string) > _LENGTH_MAX or not string.isascii():
-            raise ValueError
-        is_iso = string.startswith("P") and len(string) > 1
-        parts = [(0, 0, 0, 0), *_iso_parts(string[1:])] if is_iso else list(_parts(string.lower(), fields))
-        years, months, days, micros = map(sum, zip(*parts, strict=True))
-        if not (
-            all(-(1 << 31) <= x < 1 << 31 for x in (years, months, days)) and -(1 << 63) <= micros < 1 << 63
-        ):
-            raise OverflowError
+        return _span(string, fields)
     except ValueError:
-        raise _invalid(string) from None
+        raise _invalid(
+            string, StoreLimitError if _is_unusual_spelling(string, fields) else DataError
+        ) from None
     except OverflowError:
         raise DataError("22015", f'interval field value out of range: "{string:.100}"') from None
+
+
+def _span(string: str, fields: str) -> Span:
+    if len(string) > _LENGTH_MAX or not string.isascii():
+        raise ValueError
+    is_iso = string.startswith("P") and len(string) > 1
+    parts = [(0, 0, 0, 0), *_iso_parts(string[1:])] if is_iso else list(_parts(string.lower(), fields))
+    years, months, days, micros = map(sum, zip(*parts, strict=True))
+    if not (all(-(1 << 31) <= x < 1 << 31 for x in (years, months, days)) and -(1 << 63) <= micros < 1 << 63):
+        raise OverflowError
     return 12 * years + months, days, micros
+
+
+def _is_unusual_spelling(string: str, fields: str) -> bool:
+    """Return whether PostgreSQL may read a string that `parse_interval` does not."""
+    string = " ".join(string.split())[: 2 * _LENGTH_MAX] if string.isascii() else ""
+    for pattern, replacement in _RESPELLINGS.items():
+        string = re.sub(pattern, replacement, string)
+    try:
+        _span(string, fields)
+    except ValueError, OverflowError:
+        return False
+    return True
 
 
 def read_interval(string: str, fields: str = "") -> Span:
@@ -79,8 +105,8 @@ def lacks_space(string: str) -> bool:
     return re.search(_JOINED, string) is not None
 
 
-def _invalid(string: str) -> DataError:
-    return DataError("22007", f'invalid input syntax for type interval: "{string:.100}"')
+def _invalid(string: str, error: type[DataError] = DataError) -> DataError:
+    return error("22007", f'invalid input syntax for type interval: "{string:.100}"')
 
 
 def _parts(string: str, fields: str) -> Iterator[_Part]:

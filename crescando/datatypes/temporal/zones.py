@@ -83,6 +83,11 @@ class Zone:
         self.is_fixed = not (history or yearly)
         self.is_utc = self.is_fixed and not first.offset
 
+    def has_abbreviation(self, word: str) -> bool:
+        """Return whether any of the zone's periods has this abbreviation."""
+        periods = (self.first, *(period for _, period in (*self.history, *self.yearly)))
+        return any(each.abbreviation.lower() == word.lower() for each in periods)
+
     def changes(self, low: int, high: int) -> Changes:
         """Return the periods that cover a range of instants or local times."""
         return _changes(self, low >> _BLOCK_BITS, high >> _BLOCK_BITS)

@@ -134,12 +134,52 @@ def test_on_error_skips_only_rows_with_invalid_values(db, options, data, outcome
         ("date[]", '{"0044-03-15 BC"}', "22008"),
         ("interval", "infinity", "22007"),
         ("integer", "1_000", "22P02"),
+        ("numeric(78, 0)", str(2**200), "22003"),
+        ("numeric(65, 30)", "250000000.50", "22003"),
+        ("numeric", "1e1000", "22003"),
+        ("float8", "0x1p3", "22P02"),
+        ("timestamptz", "12/31/9999 23:59:59-05", "22008"),
+        ("timestamptz", "2024-01-01 10:00 GMT+0100", "22007"),
+        ("timestamptz", "2024-01-01 10:00 IRKT", "22007"),
+        ("timestamp(0)", "9999-12-31 23:59:59.9", "22008"),
     ],
 )
 def test_on_error_does_not_skip_a_value_that_only_the_store_lacks(db, kind, value, sqlstate):
     db.execute(f"CREATE TABLE t (a {kind})")
 
     assert load(db, "(ON_ERROR ignore)", f"{value}\n") == (sqlstate, [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [("date", "January 8, 10000"), ("int", "0x10"), ("real", "0x1p3")]
+)
+def test_pg_input_is_valid_does_not_deny_such_a_value(db, kind, value):
+    with pytest.raises(psycopg.DataError):
+        db.execute("SELECT pg_input_is_valid(%s, %s)", [value, kind])
+    assert db.execute("SELECT pg_input_is_valid(%s, %s)", [f"{value}x", kind]).fetchone() == (False,)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("numeric(37, 0)", "1e37"),
+        ("numeric(78, 0)", "Infinity"),
+        ("integer", "1__0"),
+        ("float8", "1e400"),
+        ("date", "10000-13-01"),
+        ("date", "9999-12-31 or so"),
+        ("date", "to infinity"),
+        ("timestamptz", "2024-02-30 10:00 IRKT"),
+        ("timestamptz", "2024-01-01 10:00 Mars/Olympus"),
+        ("time", "AB-12"),
+        ("interval", "meet at noon"),
+        ("inet", "::ffff:1.2.3.999"),
+    ],
+)
+def test_on_error_skips_an_invalid_value_that_resembles_one(db, kind, value):
+    db.execute(f"CREATE TABLE t (a {kind})")
+
+    assert load(db, "(ON_ERROR ignore)", f"{value}\n") == (0, [f"1 row was {SKIPPED}"])
 
 
 @pytest.mark.parametrize("n", [2, MANY])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
+from crescando.datatypes.registry import is_invalid_input
 from crescando.datatypes.temporal.interval_strings import lacks_space
 from crescando.errors import PostgresError
 from crescando.sql.postgres import literals, rules
@@ -32,7 +33,7 @@ def _is_valid(string: str, type_name: str) -> bool:
     try:
         parser(kind.oid)(string) if kind.is_array else literals.reader(kind)(kind, string)
     except PostgresError as error:
-        if not error.sqlstate.startswith("22"):  # PostgreSQL may accept what the store cannot hold.
+        if not is_invalid_input(error):  # Either result would mislead a query that guards a cast.
             raise
         return False
     return not (kind.name == "interval" and not kind.is_array and lacks_space(string))

@@ -57,7 +57,7 @@ def _integer_parser(oid: int) -> Callable[[str], int | str]:
         elif oid in oids.ALIASES:
             return string
         else:
-            raise bad_syntax(oid, string)
+            raise numbers.unreadable_number(oid, string)
         if low <= value <= high:
             return value
         raise PostgresError("22003", f"value {quoted(string)} is out of range for type {oids.type_name(oid)}")

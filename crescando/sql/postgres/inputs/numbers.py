@@ -1,4 +1,4 @@
-"""Parses ``numeric``."""
+"""Parses ``numeric``, and recognizes the spellings of numbers that the store does not read."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import decimal
 import re
 from decimal import Decimal
 
+from crescando.datatypes.registry import StoreLimitError
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax
@@ -17,6 +18,23 @@ EXACT = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
 _NUMBER = re.compile(r"[+-]?(\d+(?:\.\d*)?|\.\d+)(?:[eE]([+-]?\d+))?", re.ASCII)
 _NOT_FINITE = re.compile(r"[+-]?(?:inf|infinity|nan)", re.ASCII | re.IGNORECASE)
 
+# PostgreSQL 16 added other bases, and underscores between digits.
+_DIGITS = r"\d(?:_?\d)*+"
+_NEWER_INTEGER = rf"(?ai)[+-]?(?:0x(?:_?[\da-f])++|0o(?:_?[0-7])++|0b(?:_?[01])++|{_DIGITS})"
+_NEWER_DECIMAL = rf"(?ai)[+-]?(?:{_DIGITS}(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:e[+-]?{_DIGITS})?"
+
+
+def unreadable_number(oid: int, string: str) -> PostgresError:
+    """Return the error for a string that the store cannot read as an integer or a ``numeric``."""
+    error, stripped = bad_syntax(oid, string), string.strip(SPACE)
+    if re.fullmatch(_NEWER_INTEGER, stripped) or (
+        oid == oids.NUMERIC and re.fullmatch(_NEWER_DECIMAL, stripped)
+    ):
+        return StoreLimitError(
+            error.sqlstate, error.message, hint="Write decimal digits without underscores."
+        )
+    return error
+
 
 def parse_numeric(string: str) -> Decimal:
     """Parse a ``numeric``."""
@@ -25,18 +43,17 @@ def parse_numeric(string: str) -> Decimal:
     if not found:
         if _NOT_FINITE.fullmatch(stripped) and stripped[1:].lower() != "nan":
             return Decimal(stripped)
-        raise bad_syntax(oids.NUMERIC, string)
+        raise unreadable_number(oids.NUMERIC, string)
     if found[2] is None and len(stripped) <= SCALE_MAX:
         value = Decimal(stripped)
         return value or value.copy_abs()
-    if (
-        len((found[2] or "").lstrip("+-0")) <= 9
-        and len(found[1].lstrip("0")) <= WHOLE_DIGITS_MAX + SCALE_MAX + 1
-    ):
-        value = Decimal(stripped)
+    n_exponent_digits = len((found[2] or "").lstrip("+-0"))
+    if n_exponent_digits <= 10 and (not (value := Decimal(stripped)) or value.adjusted() < WHOLE_DIGITS_MAX):
         exponent = int(value.as_tuple().exponent)
-        if exponent >= -SCALE_MAX and (not value or value.adjusted() < WHOLE_DIGITS_MAX):
+        if exponent >= -SCALE_MAX and n_exponent_digits <= 9:
             return with_scale(value, max(-exponent, 0))
+        # PostgreSQL rounds to the column's scale before it applies its limit.
+        raise StoreLimitError("22003", "value overflows numeric format")
     raise PostgresError("22003", "value overflows numeric format")
 
 

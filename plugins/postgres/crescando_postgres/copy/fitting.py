@@ -10,7 +10,8 @@ from typing import Any
 from crescando import ColumnDef, DataType, errors
 from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.precisions import with_precision
-from crescando.datatypes.vardecimal import fitted
+from crescando.datatypes.registry import PRECISION_MAX, DataError, StoreLimitError
+from crescando.datatypes.vardecimal import PLACES_MAX, fitted
 from crescando.sql.constant import normalise, to_stored
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of
@@ -39,7 +40,12 @@ def _string(kind: DataType, value: Any) -> Any:
     try:
         return value if type(value) is str else own.format(to_stored(normalise(value), kind))
     except errors.TypeMismatchError as error:
-        raise from_exception(error) from None
+        raise _as_limit(from_exception(error)) from None
+
+
+def _as_limit(error: PgError) -> StoreLimitError:
+    """Mark the error of a value that has passed the checks of PostgreSQL's type."""
+    return StoreLimitError(error.sqlstate, error.message, detail=error.detail, hint=error.hint)
 
 
 def _fitter(declared: Type, kind: DataType) -> Step | None:
@@ -72,11 +78,22 @@ def _fit_label(enum: Any, label: str) -> str:
 
 def _fit_seconds(digits: int, kind: DataType, value: Any) -> Any:
     own: Any = kind.descriptor
-    return own.to_python(with_precision(kind, to_stored(value, kind), digits))
+    try:
+        return own.to_python(with_precision(kind, to_stored(value, kind), digits))
+    except DataError as error:  # It was rounded up to the year 10000.
+        raise _as_limit(error) from None
 
 
 def _fit_number(declared: Type, kind: DataType, value: Decimal) -> Decimal:
     if value.is_nan() and kind.precision:
         hint = "Use NULL, or numeric without a precision."
         raise PgError("0A000", "a numeric column with a precision cannot store NaN", hint=hint)
-    return fitted(value, declared.length, declared.scale)
+    try:
+        return fitted(value, declared.length, declared.scale)
+    except DataError as error:
+        # A column does not record whether its declared precision was lowered to the maximum.
+        may_fit = value.is_finite() and value.adjusted() < PLACES_MAX - declared.scale
+        if declared.length < PRECISION_MAX or not may_fit:
+            raise
+        error.hint = f"A precision above {PRECISION_MAX} is lowered; use numeric without a precision."
+        raise _as_limit(error) from None

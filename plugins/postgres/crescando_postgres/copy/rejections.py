@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from crescando.datatypes.registry import StoreLimitError, is_invalid_input
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.inputs.invalid import quoted
 from crescando_postgres.copy.splitting import Absent, Field
@@ -13,11 +13,7 @@ from crescando_postgres.errors import PgError
 
 _BAD_ENCODING, _BAD_FORMAT, _NULL_VIOLATION = "22021", "22P04", "23502"
 _REASON = "due to data type incompatibility"
-
-_DISTANT_TIME = re.compile(rb"infinity|\bBC\b|(?<![\d:.])(\d{5,7}-\d+-|0001-01-01|9999-12-31)", re.IGNORECASE)
-_NEWER_NUMBER = re.compile(rb"^\s*[-+]?(0[xob][\da-f_]+|[\d.]+(_[\d.]+)+)\s*$", re.IGNORECASE)
-_VALID_IN_POSTGRES = {"22007": _DISTANT_TIME, "22008": _DISTANT_TIME, "22P02": _NEWER_NUMBER}
-"""By SQLSTATE, the values that PostgreSQL may load although they fail here. Skipping them would lose rows."""
+_NOT_SKIPPED = "PostgreSQL may accept this value, so ON_ERROR does not skip it."
 
 
 class Failure(NamedTuple):
@@ -38,11 +34,7 @@ class Failure(NamedTuple):
     @property
     def is_invalid_value(self) -> bool:
         """Whether the column's type rejects the value, as opposed to one that the store does not support."""
-        sqlstate = self.error.sqlstate
-        unsupported = _VALID_IN_POSTGRES.get(sqlstate)
-        if unsupported and isinstance(self.field, bytes) and unsupported.search(self.field):
-            return False
-        return sqlstate.startswith("22") and sqlstate not in (_BAD_ENCODING, _BAD_FORMAT)
+        return is_invalid_input(self.error) and self.error.sqlstate not in (_BAD_ENCODING, _BAD_FORMAT)
 
     @property
     def shown(self) -> str:
@@ -70,6 +62,8 @@ class Rejections:
             if skipped and skipped[-1] == failure.row:
                 continue
             if not (self._copy.skips_errors and failure.is_invalid_value):
+                if self._copy.skips_errors and isinstance(failure.error, StoreLimitError):
+                    failure.error.hint = f"{_NOT_SKIPPED} {failure.error.hint}".rstrip()
                 raise self.error_of(failure, line_of(failure.row))
             self._skip(failure, line_of)
             skipped.append(failure.row)
