@@ -38,6 +38,11 @@ class MonitoringServer:
         Returns why they are not ready, or an empty string. Must be thread-safe.
     families : callable, optional
         Returns further metrics. Must be thread-safe.
+
+    Attributes
+    ----------
+    worker_pids : callable
+        Returns the child processes that the ``process_*`` metrics include. Must be thread-safe.
     """
 
     def __init__(
@@ -46,6 +51,7 @@ class MonitoringServer:
         readiness: Callable[[], str],
         families: Callable[[], Sequence[Family]] = tuple,
     ) -> None:
+        self.worker_pids: Callable[[], Sequence[int]] = tuple
         self._families = families
         self._describe = describe
         self._readiness = readiness
@@ -85,7 +91,8 @@ class MonitoringServer:
         try:
             match path:
                 case "/metrics":
-                    return HTTPStatus.OK, *exposition(self._describe(), accept, self._families())
+                    scrape = exposition(self._describe(), accept, self._families(), self.worker_pids())
+                    return HTTPStatus.OK, *scrape
                 case "/healthz":
                     problem = _liveness(self._describe())
                 case "/readyz":

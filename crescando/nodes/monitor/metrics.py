@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.administration.status import changes_of, replication_of
@@ -75,17 +77,42 @@ class Family(NamedTuple):
     values: Mapping[tuple[str, ...], float]
 
 
-def exposition(described: NodeStatus, accept: str, families: Sequence[Family] = ()) -> tuple[str, bytes]:
+def exposition(
+    described: NodeStatus, accept: str, families: Sequence[Family] = (), worker_pids: Sequence[int] = ()
+) -> tuple[str, bytes]:
     """Return the content type and body of a scrape, in the format that the Accept header selects."""
-    from prometheus_client import CollectorRegistry, ProcessCollector
+    from prometheus_client import CollectorRegistry
     from prometheus_client.exposition import choose_encoder
 
     # The global registry belongs to the application that embeds the store.
     registry = CollectorRegistry()
     registry.register(_MetricsCollector(described, families))
-    ProcessCollector(registry=registry)
+    registry.register(_ProcessTotals(worker_pids))
     encode, content_type = choose_encoder(accept)
     return content_type, encode(registry)
+
+
+@dataclass(eq=False)
+class _ProcessTotals:
+    """Collects the standard ``process_*`` metrics, as sums over this process and its workers."""
+
+    worker_pids: Sequence[int]
+
+    def collect(self) -> Iterator[Metric]:
+        from prometheus_client import ProcessCollector
+
+        added: dict[str, float] = {}
+        if self.worker_pids:
+            # The time of replaced workers remains in the counter, which must never decrease.
+            times = os.times()
+            added["process_cpu_seconds"] = times.children_user + times.children_system
+        for pid in self.worker_pids:
+            for family in ProcessCollector(pid=partial(int, pid), registry=None).collect():
+                added[family.name] = added.get(family.name, 0) + family.samples[0].value
+        added.pop("process_start_time_seconds", None)
+        for family in ProcessCollector(registry=None).collect():
+            family.samples = [x._replace(value=x.value + added.get(family.name, 0)) for x in family.samples]
+            yield family
 
 
 @dataclass(eq=False)

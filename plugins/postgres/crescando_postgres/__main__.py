@@ -103,7 +103,8 @@ def make_parser() -> argparse.ArgumentParser:
         "--listen",
         metavar="HOST:PORT",
         default=DEFAULT_ADDRESS,
-        help="port 0 selects a free port; any address but loopback requires TLS (default: %(default)s)",
+        help="the host * means all interfaces, and port 0 a free port; "
+        "any address but loopback requires TLS (default: %(default)s)",
     )
     add(
         "--processes",
@@ -261,6 +262,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     if args.db is None and not args.check:
         parser.error("the following arguments are required: --db")
+    for name in () if "://" in (args.db or "") else ("tls", "client", "transport"):
+        if getattr(args, name) != parser.get_default(name):
+            hint = "; to encrypt the connections of clients, use --ssl-cert and --ssl-key" * (name == "tls")
+            parser.error(f"--{name} applies only if --db is a cluster's URL{hint}")
     service.prepare_process()
     # The command itself reports a failed disk, without the stack of the process that noticed it.
     logging.getLogger("crescando.runtime.pump").addFilter(

@@ -6,8 +6,10 @@ import asyncio
 import hmac
 import secrets
 import select
+import socket
 import struct
 from collections.abc import Awaitable, Iterator
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -107,6 +109,9 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._output = Output(cast("asyncio.Transport", transport))
         self._peer = str((transport.get_extra_info("peername") or ("unknown",))[0])
+        # asyncio does this only for a socket that was created with the protocol number of TCP.
+        with suppress(OSError):  # The client may have disconnected.
+            transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.task = self._loop.create_task(self._run())
         self.task.add_done_callback(self._release)
         self._server.add_pending(self)

@@ -7,6 +7,9 @@ import ipaddress
 import os
 import socket
 import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -17,6 +20,7 @@ from cryptography.hazmat.primitives import hashes
 from crescando.errors import SpecError
 
 DEFAULT_ADDRESS = "127.0.0.1:5432"
+ALL_INTERFACES = "*"
 BACKLOG = 1024
 
 
@@ -34,7 +38,8 @@ class Endpoint:
     Parameters
     ----------
     address : str
-        ``HOST:PORT``, with an IPv6 address in brackets. Port 0 selects a free port.
+        ``HOST:PORT``, with an IPv6 address in brackets. The host ``*`` means all IPv4 and IPv6 interfaces,
+        and port 0 selects a free port.
     certificate, key : path, optional
         PEM files with the server's certificate chain and its unencrypted private key.
     require_tls : bool
@@ -55,8 +60,9 @@ class Endpoint:
         require_tls: bool = False,
     ) -> None:
         self.host, self.port = split_address(address)
+        name = None if self.host == ALL_INTERFACES else self.host
         try:
-            found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
+            found = socket.getaddrinfo(name, self.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         except (OSError, UnicodeError) as error:
             raise SpecError(f"cannot resolve the host {self.host!r}: {error}") from None
         # These addresses are checked and bound, so a second lookup cannot change the outcome.
@@ -83,7 +89,12 @@ class Endpoint:
     @property
     def address(self) -> str:
         """``HOST:PORT``; after `bind`, with the selected port."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_address(self.host, self.port)
+
+    @property
+    def client_host(self) -> str:
+        """The host to which a client on this machine connects."""
+        return "localhost" if self.host == ALL_INTERFACES else self.host
 
     @property
     def channel_binding(self) -> bytes | None:
@@ -124,6 +135,10 @@ class Endpoint:
             self._sockets.pop().close()
 
 
+def join_address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     is_bracketed = host.startswith("[") and host.endswith("]")
@@ -136,15 +151,43 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _load_tls(certificate: Path, key: Path) -> TlsContext:
-    def refuse_passphrase() -> NoReturn:
-        raise SpecError(f"the TLS key {key} is encrypted; give a key without a passphrase")
+def tls_from_pem(pem: bytes) -> TlsContext:
+    """Return the context for a `TlsContext.pem`. The key is never written to a disk."""
+    with _pipe_with(pem) as certificate, _pipe_with(pem) as key:
+        context = _new_context()
+        context.load_cert_chain(certificate, key)
+    context.channel_binding, context.pem = _end_point_hash(x509.load_pem_x509_certificate(pem)), pem
+    return context
 
+
+@contextmanager
+def _pipe_with(data: bytes) -> Iterator[str]:
+    """Yield a path from which some data can be read once, because `ssl` reads keys only from paths."""
+
+    def write() -> None:
+        with suppress(BrokenPipeError), open(sink, "wb") as file:
+            file.write(data)
+
+    source, sink = os.pipe()
+    with open(source, "rb"):
+        threading.Thread(target=write, daemon=True).start()  # A long chain exceeds the pipe's buffer.
+        yield f"/dev/fd/{source}"
+
+
+def _new_context() -> TlsContext:
     context = TlsContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # PostgreSQL clients do not resume sessions.
     context.set_alpn_protocols(["postgresql"])
+    return context
+
+
+def _load_tls(certificate: Path, key: Path) -> TlsContext:
+    def refuse_passphrase() -> NoReturn:
+        raise SpecError(f"the TLS key {key} is encrypted; give a key without a passphrase")
+
+    context = _new_context()
     try:
         key_pem, chain_pem = key.read_bytes(), certificate.read_bytes()
         leaf = x509.load_pem_x509_certificate(chain_pem)

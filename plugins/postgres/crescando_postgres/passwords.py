@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 from pathlib import Path
 
 from crescando.common.logs import get_logger
+from crescando.common.text import utf8_text
 from crescando.errors import SpecError
 
 _PASSWORD_BYTES = 1024
@@ -36,12 +36,7 @@ def read_password(path: str) -> str:
         raise SpecError(f"cannot read the password file {path}: {error.strerror}") from None
     if len(content) > _PASSWORD_BYTES:
         raise SpecError(f"the password file {path} is longer than {_PASSWORD_BYTES} bytes")
-    # Windows PowerShell redirects output as UTF-16.
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and b"\0" in content
-    try:
-        password = content.decode("utf-16" if is_wide else "utf-8-sig", "surrogateescape").rstrip("\r\n")
-    except UnicodeError:
-        raise SpecError(f"the password file {path} is not valid UTF-16; save it as UTF-8") from None
+    password = utf8_text(content, f"the password file {path}").rstrip("\r\n")
     if password != password.strip() or "\n" in password:
         _log.warning(
             "the password file %s has surrounding spaces or several lines, which clients must send too", path

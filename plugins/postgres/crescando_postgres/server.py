@@ -19,7 +19,7 @@ from crescando_postgres.activity import signals, views  # noqa: F401  # They reg
 from crescando_postgres.activity.forwarding import CancelForwarder
 from crescando_postgres.activity.monitor import Monitor
 from crescando_postgres.connection import READ_AHEAD_BYTES, Connection
-from crescando_postgres.endpoint import BACKLOG, DEFAULT_ADDRESS, Endpoint
+from crescando_postgres.endpoint import BACKLOG, DEFAULT_ADDRESS, Endpoint, join_address
 from crescando_postgres.errors import PgError
 from crescando_postgres.limits import Limits
 from crescando_postgres.session import Shared
@@ -252,7 +252,8 @@ def connection_url(endpoint: Endpoint, user: str, password: str | None = None) -
     """Return the URL with which ``user`` connects to ``endpoint``."""
     login = user if password is None else f"{user}:{quote(password, safe='', errors='surrogateescape')}"
     options = "?sslmode=require" if endpoint.requires_tls else ""
-    return f"postgresql://{login}@{endpoint.address}/{auth.DATABASE}{options}"
+    address = join_address(endpoint.client_host, endpoint.port)
+    return f"postgresql://{login}@{address}/{auth.DATABASE}{options}"
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -282,7 +283,7 @@ class ServerThread:
         self._thread.start()
         started.result()
         self.store, self.password = store, self.server.password
-        self.host, self.port, self.url = self.server.endpoint.host, self.server.port, self.server.url
+        self.host, self.port, self.url = self.server.endpoint.client_host, self.server.port, self.server.url
 
     @property
     def conninfo(self) -> str:

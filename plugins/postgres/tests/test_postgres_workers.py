@@ -3,11 +3,13 @@
 import contextlib
 import os
 import re
+import resource
 import shutil
 import signal
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -16,6 +18,8 @@ from crescando_postgres.processes.child import SILENCE_S
 from cryptography.hazmat.primitives import hashes
 from postgres_socket import TIMEOUT_S, write_certificate
 from postgres_workers import command, has_ended, until
+
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -154,6 +158,80 @@ def test_a_replacement_uses_the_certificate_in_force_although_its_files_have_cha
             assert "starting another" in server.process.stderr.readline()
 
         server.connect(sslmode="verify-ca", sslrootcert=trusted).close()
+
+
+def test_a_reload_changes_all_processes_or_none(tmp_path):
+    def reload(secret):
+        password.write_text(secret)
+        server.process.send_signal(signal.SIGHUP)
+        return next(line for line in server.process.stderr if "reload" in line)
+
+    def assert_in_force(secret, trusted):
+        server.url = f"{address}?password={secret}&sslmode=verify-ca&sslrootcert={trusted}"
+        with server.pair() as pair:
+            assert [each.execute("SELECT 1").fetchone() for each in pair] == [(1,), (1,)]
+
+    (password := tmp_path / "password").write_text("first")
+    (scratch := tmp_path / "scratch").mkdir()
+    certificate, key = write_certificate(tmp_path, hashes.SHA256()).values()
+    options = "--ssl-cert", certificate, "--ssl-key", key, "--password-file", password
+    with command("--db", tmp_path / "data", *options, TMPDIR=str(scratch)) as server:
+        address, worker = server.url, server.workers()[0]
+        old = shutil.copy(certificate, tmp_path / "old.crt")
+        write_certificate(tmp_path, hashes.SHA256())
+        shutil.rmtree(scratch)
+
+        limits = resource.prlimit(worker, resource.RLIMIT_NOFILE)
+        resource.prlimit(worker, resource.RLIMIT_NOFILE, (3, limits[1]))
+        line = reload("second")
+        resource.prlimit(worker, resource.RLIMIT_NOFILE, limits)
+        assert "ERROR reload failed" in line
+        assert f"process {worker} cannot load the new ones: [Errno 24] Too many open files" in line
+        assert_in_force("first", old)
+
+        assert "INFO reloaded" in reload("third")
+        assert_in_force("third", certificate)
+        with pytest.raises(psycopg.OperationalError, match="password"):
+            server.connect(password="first")
+
+
+@full_only
+def test_a_suspended_process_fails_a_reload(tmp_path):
+    (password := tmp_path / "password").write_text("first")
+    with command("--db", ":memory:", "--password-file", password) as server, contextlib.ExitStack() as stack:
+        suspended = server.workers()[0]
+        os.kill(suspended, signal.SIGSTOP)
+        stack.callback(os.kill, suspended, signal.SIGCONT)
+        password.write_text("second")
+        server.process.send_signal(signal.SIGHUP)
+
+        line = next(line for line in server.process.stderr if "reload" in line)
+
+        assert f"stay in use: the server process {suspended} is not responding" in line
+        server.connect(password="first").close()
+
+
+def test_process_metrics_cover_all_processes():
+    def scrape():
+        with urllib.request.urlopen(f"{url}/metrics", timeout=TIMEOUT_S) as response:
+            found = re.findall(r"(?m)^process_(\w+) (.*)", response.read().decode())
+        return {name: float(value) for name, value in found}
+
+    def resident_bytes(pid):
+        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
+
+    with command("--db", ":memory:", "--metrics", "127.0.0.1:0") as server:
+        url = next(line for line in server.process.stderr if "metrics at" in line).split()[-1]
+        before, workers = scrape(), server.workers()
+        total = sum(map(resident_bytes, [server.process.pid, *workers]))
+        assert before["resident_memory_bytes"] == pytest.approx(total, rel=0.15)
+
+        os.kill(workers[0], signal.SIGKILL)
+        assert any("starting another" in line for line in server.process.stderr)
+
+        after = scrape()
+        assert after["cpu_seconds_total"] >= before["cpu_seconds_total"]
+        assert after["start_time_seconds"] == before["start_time_seconds"]
 
 
 def test_a_suspended_process_receives_no_connections():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from crescando.common.logs import get_logger
 from crescando.errors import SpecError
-from crescando_postgres.endpoint import split_address
+from crescando_postgres.endpoint import ALL_INTERFACES, split_address
 
 if TYPE_CHECKING:
     from crescando_postgres.processes.supervisor import Supervisor
@@ -20,9 +20,12 @@ _log.setLevel(logging.INFO)  # With port 0, only the log has the URL.
 
 def _address(text: str) -> tuple[str, int]:
     try:
-        return split_address(text)
+        host, port = split_address(text)
     except SpecError:
         raise argparse.ArgumentTypeError(f"must be HOST:PORT, such as 127.0.0.1:9400, not {text!r}") from None
+    if host == ALL_INTERFACES:
+        raise argparse.ArgumentTypeError("has one address; for all interfaces, write 0.0.0.0 or [::]")
+    return host, port
 
 
 def _milliseconds(text: str) -> int:

@@ -79,6 +79,12 @@ class Child:
         self._thread.start()
 
     @property
+    def pid(self) -> int | None:
+        """The ID of the worker's process, if it is running."""
+        process = self._process
+        return process.pid if process is not None and process.returncode is None else None
+
+    @property
     def n_open(self) -> int:
         """The connections that the worker has, including those that it has not read yet."""
         return self._n_handed - self._counts.ended[self._number]
@@ -97,10 +103,13 @@ class Child:
             current = Census() if self.report is None else self.report.census
             return Census(current.states, current.n_waiting, summed([self.former_totals, current.totals]))
 
-    def hand_over(self, client: socket.socket) -> bool:
-        """Pass a copy of a client's socket to the worker, or return False if it cannot take one now."""
+    def hand_over(self, client: socket.socket, generation: int) -> bool:
+        """Pass a copy of a client's socket to the worker, or return False if it cannot take one now.
+
+        The worker must use this `generation` of the credentials.
+        """
         with self._lock:
-            if self._clients is None or self.report is None:
+            if self._clients is None or self.report is None or self.report.generation != generation:
                 return False
             try:
                 socket.send_fds(self._clients, [b"c"], [client.fileno()])

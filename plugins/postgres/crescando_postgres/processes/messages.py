@@ -2,6 +2,14 @@
 
 Over their control channel, the main process sends `Start` and then, periodically, an `Update`. The worker
 answers each update with a `Report`. Either side stops the worker by closing the channel.
+
+A reload has two phases, so that it changes the credentials of all workers or of none. With generation 4 in
+force:
+
+1. Updates carry generation 5 as `proposed`. Each worker builds its verifiers and its TLS context, which can
+   fail, and reports the outcome. It still uses generation 4.
+2. If all have succeeded, updates carry generation 5 as `credentials`, and each worker switches to what it has
+   built. Otherwise the proposal is withdrawn, and the next reload proposes generation 6.
 """
 
 from __future__ import annotations
@@ -52,7 +60,6 @@ class Start(msgspec.Struct, frozen=True):
     """The settings of a worker. `identity` is a random value that the processes of one server share."""
 
     store: StoreAddress
-    address: str
     requires_tls: bool
     limits: Limits
     min_duration_ms: int | None
@@ -66,16 +73,31 @@ class Update(msgspec.Struct, frozen=True):
     """The current state of the main process, and the counters of the other workers."""
 
     credentials: Credentials
+    proposed: Credentials | None
     followers: list[FollowerReport]
     totals: dict[str, Counters]
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The state of a worker. `heartbeat_s` is when its event loop last ran its periodic check."""
+    """The state of a worker.
+
+    Attributes
+    ----------
+    heartbeat_s : float
+        When its event loop last ran its periodic check.
+    generation : int
+        The generation of the credentials that it uses.
+    examined : int
+        The generation of the latest proposal that it has examined.
+    objection : str
+        Why it cannot use that proposal; empty if it can.
+    """
 
     census: Census
     heartbeat_s: float
     generation: int
+    examined: int
+    objection: str
 
 
 class Counts:

@@ -11,11 +11,12 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
+from itertools import count
 from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 
 from crescando.common.logs import get_logger
-from crescando.errors import ClosedError
+from crescando.errors import ClosedError, SpecError
 from crescando.warming import warm_kernels
 from crescando_postgres import auth
 from crescando_postgres.activity.backends import Census, summed
@@ -24,13 +25,14 @@ from crescando_postgres.endpoint import Endpoint
 from crescando_postgres.follow.progress.relay import reports
 from crescando_postgres.limits import Limits
 from crescando_postgres.processes.child import STOP_S, Child
-from crescando_postgres.processes.messages import Counts, Credentials, Start, StoreAddress, Update
+from crescando_postgres.processes.messages import Counts, Credentials, Report, Start, StoreAddress, Update
 
 if TYPE_CHECKING:
     import crescando
 
 _POLL_S = 0.05
-_RELOAD_S = 5.0
+_PROPOSAL_S = 10.0
+"""A reload fails if a worker does not examine the new credentials within this time."""
 
 _log = get_logger(__name__)
 
@@ -53,6 +55,8 @@ class Supervisor:
         warm_kernels()
         self._address, self._n_workers, self._limits = address, n_workers, limits
         self._credentials = Credentials.of(password, read_only_password, endpoint.tls, 0)
+        self._proposed: Credentials | None = None
+        self._generations = count(1)
         self._min_duration_ms: int | None = None
         self._login_secret, self._identity, self._started_s = (
             secrets.token_bytes(),
@@ -61,6 +65,7 @@ class Supervisor:
         )
         self._children: list[Child] = []
         self._monitor = Monitor(store, self._census, limits.max_connections)
+        self._monitor.endpoints.worker_pids = lambda: [pid for each in self._children if (pid := each.pid)]
         self._reloading = threading.Lock()
 
     def log_slow_statements(self, min_duration_ms: int | None) -> None:
@@ -76,20 +81,39 @@ class Supervisor:
         return self._monitor.dashboard.start(host, port)
 
     def reload(self, *, password: str | None, read_only_password: str | None) -> None:
-        """See `Server.reload`. It waits until the workers use the new credentials too."""
+        """See `Server.reload`. It returns once every worker uses the new credentials."""
         with self._reloading:
-            former = self._credentials
-            owner, reader = former.passwords()
+            owner, reader = self._credentials.passwords()
             password = owner if password is None else password
             read_only_password = reader if read_only_password is None else read_only_password
             tls = self.endpoint.read_tls()
             auth.Logins(password, read_only_password)
-            self._credentials = Credentials.of(password, read_only_password, tls, former.generation + 1)
-            end_s = monotonic() + _RELOAD_S
-            while monotonic() < end_s and any(
-                (report := each.report) and report.generation == former.generation for each in self._children
-            ):
+            new = self._proposed = Credentials.of(password, read_only_password, tls, next(self._generations))
+            try:
+                self._await_consent(new.generation)
+                self._credentials = new
+            finally:
+                self._proposed = None
+            while any(report.generation != new.generation for _, report in self._reports()):
                 sleep(_POLL_S)
+
+    def _await_consent(self, generation: int) -> None:
+        """Wait until all workers can use the proposed credentials, or raise `SpecError`."""
+        end_s = monotonic() + _PROPOSAL_S
+        while True:
+            latest = self._reports()
+            for pid, report in latest:
+                if report.examined == generation and report.objection:
+                    raise SpecError(f"the server process {pid} cannot load the new ones: {report.objection}")
+            if not (silent := [pid for pid, report in latest if report.examined != generation]):
+                return
+            if monotonic() > end_s:
+                raise SpecError(f"the server process {silent[0]} is not responding; end it and reload again")
+            sleep(_POLL_S)
+
+    def _reports(self) -> list[tuple[int | None, Report]]:
+        """Return the process ID and the latest report of each worker that is ready."""
+        return [(each.pid, report) for each in self._children if (report := each.report)]
 
     def run(self, stop: Future[None], on_ready: Callable[[], object]) -> None:
         """Serve until `stop` is done or the store has stopped."""
@@ -141,13 +165,14 @@ class Supervisor:
         with client:
             # If no worker is ready, this client and those behind it wait for a replacement.
             while is_running():
-                if any(each.hand_over(client) for each in sorted(self._children, key=_preference)):
+                children, generation = sorted(self._children, key=_preference), self._credentials.generation
+                if any(each.hand_over(client, generation) for each in children):
                     return
                 sleep(_POLL_S)
 
     def _check_workers(self) -> None:
         """The server counts as responsive while any worker is."""
-        heartbeats = [report.heartbeat_s for each in self._children if (report := each.report)]
+        heartbeats = [report.heartbeat_s for _, report in self._reports()]
         self._monitor.heartbeat_s = max([self._monitor.heartbeat_s, *heartbeats])
 
     def _stop_workers(self) -> None:
@@ -161,7 +186,6 @@ class Supervisor:
     def _start(self) -> Start:
         return Start(
             store=self._address,
-            address=self.endpoint.address,
             requires_tls=self.endpoint.requires_tls,
             limits=self._limits,
             min_duration_ms=self._min_duration_ms,
@@ -173,7 +197,8 @@ class Supervisor:
 
     def _update(self, child: Child) -> Update:
         others = [each.census().totals for each in self._children if each is not child]
-        return Update(self._credentials, reports(self.store), summed([child.former_totals, *others]))
+        totals = summed([child.former_totals, *others])
+        return Update(self._credentials, self._proposed, reports(self.store), totals)
 
     def _census(self) -> Census:
         parts = [each.census() for each in self._children]

@@ -13,41 +13,33 @@ import logging
 import os
 import socket
 import sys
-import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from multiprocessing.connection import Connection as Channel
-from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 import crescando
-from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError
 from crescando_postgres import auth, service
 from crescando_postgres.connection import Connection
-from crescando_postgres.endpoint import Endpoint
+from crescando_postgres.endpoint import Endpoint, TlsContext, tls_from_pem
 from crescando_postgres.follow.progress import relay
 from crescando_postgres.processes.child import STOP_S
-from crescando_postgres.processes.messages import Counts, Report, Start, Update
+from crescando_postgres.processes.messages import Counts, Credentials, Report, Start, Update
 from crescando_postgres.server import Server
 
-_log = get_logger("crescando_postgres")
 _decode_update = msgspec.msgpack.Decoder(Update).decode
 
 
-@contextmanager
-def _file_of(pem: bytes | None) -> Iterator[Path | None]:
-    """Yield a private file with a certificate and its key, because `ssl` reads them only from files."""
-    if pem is None:
-        yield None
-        return
-    with tempfile.NamedTemporaryFile() as file:
-        file.write(pem)
-        file.flush()
-        yield Path(file.name)
+class _Prepared(NamedTuple):
+    """One generation of credentials, in a form whose adoption cannot fail."""
+
+    generation: int
+    logins: auth.Logins
+    tls: TlsContext | None
 
 
 class WorkerServer(Server):
@@ -56,16 +48,17 @@ class WorkerServer(Server):
     def __init__(
         self, store: crescando.Store[Any], start: Start, number: int, counts: Counts, clients: socket.socket
     ) -> None:
-        with _file_of(start.credentials.pem) as pem:
-            endpoint = Endpoint(start.address, certificate=pem, key=pem, require_tls=start.requires_tls)
-        password, reader = start.credentials.passwords()
-        super().__init__(store, endpoint, password=password, read_only_password=reader, limits=start.limits)
-        self.logins = auth.Logins(password, reader, start.login_secret)
+        endpoint = Endpoint()  # It is never bound.
+        endpoint.requires_tls = start.requires_tls
+        super().__init__(store, endpoint, limits=start.limits)
+        self._login_secret = start.login_secret
+        self._prepared = self._prepare(start.credentials)
+        self._examined, self._objection = self._prepared.generation, ""
+        self._use(self._prepared)
         self.log_slow_statements(start.min_duration_ms)
         self.shared.backends.started_s = start.started_s
         self.shared.siblings.identity = start.identity
         self._number, self._counts, self._clients = number, counts, clients
-        self._generation = start.credentials.generation
         self._adoptions: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
@@ -98,7 +91,6 @@ class WorkerServer(Server):
 
     async def _adopt(self, client: socket.socket) -> None:
         try:
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await asyncio.get_running_loop().connect_accepted_socket(lambda: Connection(self), client)
         except OSError:  # The client has already left.
             client.close()
@@ -121,18 +113,35 @@ class WorkerServer(Server):
 
     def apply(self, update: Update) -> Report:
         """Adopt the state of the main process, and return that of this one. Do not call it in the loop."""
-        if update.credentials.generation != self._generation:
-            self._generation = update.credentials.generation
-            password, reader = update.credentials.passwords()
-            try:
-                with _file_of(update.credentials.pem) as pem:
-                    self.endpoint.tls_files = None if pem is None else (pem, pem)
-                    self.reload(password=password, read_only_password=reader)
-            except (CrescandoError, OSError) as error:
-                _log.error("reload failed in process %d: %s", os.getpid(), error)
+        self._switch_to(update.credentials)
+        if update.proposed is not None and update.proposed.generation > self._examined:
+            self._examine(update.proposed)
         relay.receive(self.store, update.followers)
         self.shared.siblings.totals = update.totals
-        return Report(self.shared.backends.census(), self._monitor.heartbeat_s, self._generation)
+        census, heartbeat_s = self.shared.backends.census(), self._monitor.heartbeat_s
+        return Report(census, heartbeat_s, self._current.generation, self._examined, self._objection)
+
+    def _prepare(self, credentials: Credentials) -> _Prepared:
+        logins = auth.Logins(*credentials.passwords(), self._login_secret)
+        tls = None if credentials.pem is None else tls_from_pem(credentials.pem)
+        return _Prepared(credentials.generation, logins, tls)
+
+    def _examine(self, proposed: Credentials) -> None:
+        self._examined, self._objection = proposed.generation, ""
+        try:
+            self._prepared = self._prepare(proposed)
+        except (CrescandoError, OSError) as error:
+            self._objection = str(error)
+
+    def _switch_to(self, credentials: Credentials) -> None:
+        """Use the credentials in force. If that fails, the worker ends and is replaced."""
+        if credentials.generation != self._current.generation:
+            # A worker that was starting during the reload has missed the proposal.
+            is_prepared = credentials.generation == self._prepared.generation
+            self._use(self._prepared if is_prepared else self._prepare(credentials))
+
+    def _use(self, prepared: _Prepared) -> None:
+        self._current, self.logins, self.endpoint.tls = prepared, prepared.logins, prepared.tls
 
 
 def _answer_updates(channel: Channel, server: WorkerServer, stop: Callable[[], None]) -> None:
