@@ -66,6 +66,7 @@ class Backend:
     role: int
     database: str
     address: tuple[str | None, int | None]
+    server_address: tuple[str | None, int | None]
     store: crescando.Session
     settings: Settings
     transaction: Transaction

@@ -13,6 +13,7 @@ from typing import Any
 import crescando
 from crescando.catalog.constraints import quoted
 from crescando.catalog.names import TOMBSTONE_ENTRY
+from crescando.catalog.sources import is_partitioned
 from crescando.client.execution.sql_types import JustFetched
 from crescando.errors import ConstraintError, CrescandoError, TableChangedError
 from crescando.sql.bound import Bound
@@ -131,6 +132,18 @@ class Executor:
 
     # Transactions
 
+    @property
+    def _is_in_block(self) -> bool:
+        """Whether the statement follows BEGIN, is part of a script, or follows another in its pipeline."""
+        return self.transaction.is_explicit or self.is_in_script or self.transaction.is_pipelined
+
+    def _require_no_block(self, name: str) -> None:
+        # Unlike PostgreSQL, the server permits DISCARD ALL in a script, where it has its full effect.
+        is_permitted = name == "DISCARD ALL" and self.is_in_script and not self.transaction.is_explicit
+        if self._is_in_block and not is_permitted:
+            hint = "Send it alone, in autocommit mode."
+            raise PgError("25001", f"{name} cannot run inside a transaction block", hint=hint)
+
     def check_not_failed(self, text: str) -> None:
         """In an aborted transaction, refuse every statement that cannot end it."""
         first = next(scan(text, POSTGRES), None)
@@ -208,10 +221,12 @@ class Executor:
             self.locks.check()
         if type(command := plan.command) is Control and command.verb in ("begin", "commit", "rollback"):
             return self._begin(command, translated.tag) if command.verb == "begin" else self._end(command)
+        if name := lone_statement(plan):
+            self._require_no_block(name)
         if command is not None:
             return self._command(plan, parameters, is_last)
         if translated.kind == "ddl" and translated.tag == "LOCK TABLE":
-            if not transaction.is_open and (transaction.is_explicit or self.is_in_script):
+            if not transaction.is_open and self._is_in_block:
                 transaction.open()
             return self._complete(plan, parameters, replan, None)
         if transaction.is_read_only and translated.is_write:
@@ -380,7 +395,7 @@ class Executor:
         """Return the clock under which the store runs a statement, its source, its values and its tables."""
         translated = plan.translated
         source = translated.source
-        used = self.guard.approve(translated) if self.settings.path.role else translated.used
+        used = self.guard.approve(translated) if self.guard.applies_to(translated) else translated.used
         if translated.kind == "ddl" and translated.needs_refresh:  # `_complete` has done that.
             used = JustFetched(used)
         if clock.zone != plan.zone:  # A portal keeps its zone, and sessions share the store's plan.
@@ -484,7 +499,8 @@ class Executor:
         # The star also covers the columns that are added before the query runs.
         outputs = "*" if tuple(columns) == table.columns else quoted_names(each.name for each in columns)
         name = ".".join(quoted(each) for each in (copy.database, copy.schema, copy.table) if each)
-        return await self.query(f"SELECT {outputs} FROM {name}", is_last)
+        only = "" if is_partitioned(table) else "ONLY "  # COPY omits the rows of child tables.
+        return await self.query(f"SELECT {outputs} FROM {only}{name}", is_last)
 
     async def plan_alone(self, text: str) -> Plan:
         """Plan a statement that is given no parameters."""
@@ -508,8 +524,7 @@ class Executor:
     # Commands
 
     async def _command(self, plan: Plan, parameters: tuple[Any, ...], is_last: bool) -> Result:
-        transaction = self.transaction
-        is_in_block = transaction.is_explicit or self.is_in_script
+        transaction, is_in_block = self.transaction, self._is_in_block
         match command := plan.command:
             case Control("set transaction"):
                 if not is_in_block:
@@ -549,7 +564,7 @@ class Executor:
                 return Result(tag)
             case DatabaseCommand():
                 transaction.check_writable(tag := plan.translated.tag)
-                if transaction.is_open or (is_in_block and command.action in ("create", "drop", "rename")):
+                if transaction.is_open or (is_in_block and command.action == "rename"):
                     raise PgError("25001", f"{tag} cannot run inside a transaction block")
                 await self._shared.databases.execute(command, self._store, self.settings, self.interrupts)
                 owner = new_owner(Edit(self._store.schemas(), self.settings), command.owner)
@@ -646,8 +661,6 @@ class Executor:
 
     def _reset(self, tag: str) -> None:
         if tag == "DISCARD ALL":
-            if self.transaction.is_explicit:
-                raise PgError("25001", "DISCARD ALL cannot run inside a transaction block")
             self.statements.discard_named()
             self.portals.discard_named()
             self.settings.set("session_authorization", None)
@@ -754,6 +767,18 @@ async def _fetch_from_pages(portal: Portal, pages: Pages, fields: Fields, comman
     if len(selected) == len(indexes):
         return Result("FETCH", fields, page, selected, True, is_binary)
     return Result("FETCH", fields, (), indexes, True, is_binary, pages=pages)
+
+
+def lone_statement(plan: Plan) -> str:
+    """Return the name of a statement that must be a transaction of its own, or else an empty string."""
+    command, translated = plan.command, plan.translated
+    if command is None:
+        if translated.tag in ("CREATE INDEX", "DROP INDEX"):
+            return f"{translated.tag} CONCURRENTLY" if tree_of(translated).args.get("is_concurrent") else ""
+        return "VACUUM" if translated.tag == "VACUUM" else ""
+    if type(command) is commands.Reset:
+        return "DISCARD ALL" if command.tag == "DISCARD ALL" else ""
+    return translated.tag if type(command) is DatabaseCommand and command.action in ("create", "drop") else ""
 
 
 def _creates_rows(plan: Plan) -> bool:

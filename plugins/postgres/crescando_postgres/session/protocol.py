@@ -38,7 +38,7 @@ from crescando_postgres.errors import PgError, from_exception, localize, within
 from crescando_postgres.keepalives import TCP_SETTINGS, enable_keepalives
 from crescando_postgres.output import CHUNK_BYTES, Output
 from crescando_postgres.session.commands import Fetch
-from crescando_postgres.session.executor import Executor
+from crescando_postgres.session.executor import Executor, lone_statement
 from crescando_postgres.session.parameters import parameters_of
 from crescando_postgres.session.pipelines import Message, Pipeline
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared
@@ -118,7 +118,6 @@ class Session:
     ) -> None:
         """Let other sessions see this one. They and its timeouts end it with `terminate`."""
         output, user, database = self._output, self._settings.user, self._settings.path.database
-        host, port, *_ = output.transport.get_extra_info("peername") or (None, None)
         self._login = Login(self._executor.guard.login, database, self._settings.path.database_id)
         self._activity.label = f"[{output.process_id}] {user}@{database}"
         self._executor.backends.add(
@@ -126,7 +125,8 @@ class Session:
                 output.process_id,
                 self._login.role,
                 database,
-                (host and host.partition("%")[0], port),
+                _address(output, "peername"),
+                _address(output, "sockname"),
                 self._store,
                 self._settings,
                 self._executor.transaction,
@@ -665,6 +665,8 @@ class Session:
         elif plan.translated.kind == "empty":
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             return False
+        elif lone_statement(plan):
+            return True
         elif not (transaction.is_explicit or transaction.is_open) and executor.needs_transaction(plan):
             self._deferred = portal, n_rows
             return False
@@ -674,6 +676,7 @@ class Session:
         self._start_timer()
         result, plan = portal.result, portal.plan
         if isinstance(plan.command, Copy):
+            self._transaction.is_pipelined = True
             result = portal.result = Result(await self._start_copy(plan.text, plan.command, is_last))
             if self._copy is not None:
                 return
@@ -688,6 +691,11 @@ class Session:
             self._statistics.record(self._login, plan, result, began_s)
         if self._undescribed is not None:
             self._answer_describe()
+        if lone_statement(plan):  # The rest of the pipeline is another transaction.
+            await self._executor.end_transaction(is_commit=True)
+            self._transaction.is_pipelined = plan.command is None  # As after VACUUM in PostgreSQL.
+        elif not (type(plan.command) is Control and plan.command.verb in ("commit", "rollback")):
+            self._transaction.is_pipelined = True
         indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]
         if result.pages is not None:
             n_sent = await self._send_pages(plan, result, indexes, portal.formats)
@@ -790,6 +798,12 @@ class Session:
     def _write_notices(self, copy: CopyIn) -> None:
         while copy.notices:
             self._output.write(messages.notice_response(copy.notices.popleft()))
+
+
+def _address(output: Output, end: str) -> tuple[str | None, int | None]:
+    """Return the host and port of one end of a connection. An ``inet`` has no IPv6 scope."""
+    host, port, *_ = output.transport.get_extra_info(end) or (None, None)
+    return host and host.partition("%")[0], port
 
 
 async def _pages_of(result: Result) -> AsyncIterator[Rows]:

@@ -14,6 +14,7 @@ from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
+from crescando.sql.postgres.source_settings import LOCALES
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.access.roles import roles_of
 from crescando_postgres.auth import USER
@@ -48,6 +49,8 @@ _Check = Callable[[str], str | None]
 
 _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1, "us": 0.001}
 _DURATION = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{0,12})?)\s*(d|h|min|s|ms|us)?\s*")
+_UNITS_KB = {"TB": 1 << 30, "GB": 1 << 20, "MB": 1 << 10, "8kB": 8, "kB": 1, "B": 1 / 1024}
+_QUANTITY = re.compile(r"\s*(-?[0-9]{1,12}(?:\.[0-9]{0,12})?)\s*([A-Za-z]*)\s*")
 _CUSTOM_NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)+")
 
 
@@ -97,9 +100,10 @@ def _date_style(value: str, current: str = "MDY") -> str | None:
     return (order := date_order(value, current)) and f"ISO, {order}"
 
 
-def _interval_style(value: str) -> str:
-    # Any style is accepted, as in release 0.3.0. Drivers follow the one that is reported.
-    return "iso_8601" if value.lower() == "iso_8601" else "postgres"
+def _has_plain_formats(name: str, locale: str) -> bool:
+    """Return whether a value of one of the `LOCALES` gives the results of the locale C."""
+    language = locale.partition(".")[0]
+    return language in ("", "C", "POSIX") or (language == "en_US" and name != "lc_monetary")
 
 
 def _search_path(value: str) -> str | None:
@@ -113,6 +117,8 @@ class _Setting(NamedTuple):
     """None if the setting cannot be changed."""
     supported: str = ""
     """The supported values, if PostgreSQL accepts more."""
+    unit: str | None = None
+    """The unit of a number that is written without one."""
 
 
 _SWITCHES = (
@@ -146,7 +152,6 @@ _WITHOUT_EFFECT = {
     "default_statistics_target": "100",
     "default_table_access_method": "heap",
     "default_tablespace": "",
-    "effective_cache_size": "4GB",
     "effective_io_concurrency": "1",
     "from_collapse_limit": "8",
     "geqo_threshold": "12",
@@ -154,24 +159,31 @@ _WITHOUT_EFFECT = {
     "jit_above_cost": "100000",
     "join_collapse_limit": "8",
     "lc_messages": "C",
-    "lc_monetary": "C",
-    "lc_numeric": "C",
-    "lc_time": "C",
-    "maintenance_work_mem": "64MB",
     "max_parallel_maintenance_workers": "0",
     "max_parallel_workers": "0",
     "max_parallel_workers_per_gather": "0",
-    "min_parallel_index_scan_size": "512kB",
-    "min_parallel_table_scan_size": "8MB",
     "parallel_setup_cost": "1000",
     "parallel_tuple_cost": "0.1",
     "plan_cache_mode": "auto",
     "random_page_cost": "4",
     "seq_page_cost": "1",
     "synchronous_commit": "on",
-    "temp_buffers": "8MB",
-    "work_mem": "4MB",
     "xmloption": "content",
+}
+_SIZES_WITHOUT_EFFECT = {
+    "effective_cache_size": ("4GB", "8kB"),
+    "maintenance_work_mem": ("64MB", "kB"),
+    "min_parallel_index_scan_size": ("512kB", "8kB"),
+    "min_parallel_table_scan_size": ("8MB", "8kB"),
+    "temp_buffers": ("8MB", "8kB"),
+    "work_mem": ("4MB", "kB"),
+}
+_DURATIONS = {
+    **dict.fromkeys((*SESSION_TIMEOUTS, "lock_timeout", "statement_timeout", MAX_LAG), "0"),
+    LOCK_IDLE_TIMEOUT: "10s",
+    # The server detects lost clients and deadlocks whatever these are.
+    "client_connection_check_interval": "0",
+    "deadlock_timeout": "1s",
 }
 _SETTINGS = {
     each.name.lower(): each
@@ -179,24 +191,27 @@ _SETTINGS = {
         *(_Setting(name, value, None) for name, value in _CONSTANTS.items()),
         *(_Setting(name, value, str) for name, value in _WITHOUT_EFFECT.items()),
         *(_Setting(name, "on", boolean) for name in _SWITCHES.split()),
-        *(_Setting(name, "0", duration) for name in (*SESSION_TIMEOUTS, "lock_timeout", "statement_timeout")),
-        *(_Setting(name, str(x.default), partial(_tcp_value, x)) for name, x in TCP_SETTINGS.items()),
+        *(_Setting(name, value, str, unit=unit) for name, (value, unit) in _SIZES_WITHOUT_EFFECT.items()),
+        *(_Setting(name, value, duration, unit="ms") for name, value in _DURATIONS.items()),
+        *(_Setting(name, "C", str, "the locale that SHOW reports") for name in LOCALES),
+        *(
+            _Setting(name, str(x.default), partial(_tcp_value, x), unit=x.unit or None)
+            for name, x in TCP_SETTINGS.items()
+        ),
         _Setting("application_name", "", lambda value: re.sub(r"[^ -~]", "?", value[:63])),
         _Setting("array_nulls", "on", _always("on"), "on"),
         _Setting("bytea_output", "hex", _one_of("hex", "escape")),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
         _Setting("crescando.ddl_commits", "off", boolean),
         _Setting("crescando.reuse", "on", boolean),
-        _Setting(LOCK_IDLE_TIMEOUT, "10s", duration),
-        _Setting(MAX_LAG, "0", duration),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO with MDY, DMY or YMD"),
         _Setting("default_transaction_deferrable", "off", boolean),
         _Setting("default_transaction_isolation", "read committed", _one_of(*LEVELS)),
         _Setting("default_transaction_read_only", "off", boolean),
         _Setting("default_with_oids", "off", _always("off"), "off"),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
-        _Setting("IntervalStyle", "postgres", _interval_style),
-        _Setting(SLOW_LOG, "-1", lambda value: "-1" if value.strip() in ("-1", "-1ms") else duration(value)),
+        _Setting("IntervalStyle", "postgres", _one_of("postgres", "iso_8601"), "postgres or iso_8601"),
+        _Setting(SLOW_LOG, "-1", lambda x: "-1" if x.strip() in ("-1", "-1ms") else duration(x), unit="ms"),
         _Setting("max_connections", "", None),
         _Setting("jit", "off", boolean),
         _Setting("password_encryption", "scram-sha-256", _one_of("scram-sha-256"), "scram-sha-256"),
@@ -232,6 +247,15 @@ REPORTED = (
 def display_name(name: str) -> str:
     """Return the usual spelling of a name in lower case."""
     return _SETTINGS[name].name if name in _SETTINGS else name
+
+
+def in_base_unit(name: str, value: str) -> tuple[str, str | None]:
+    """Return a value and its unit as ``pg_settings`` lists them, such as 300000 and ms for ``5min``."""
+    unit = _SETTINGS[name].unit if name in _SETTINGS else None
+    sizes = _UNITS_MS if unit in _UNITS_MS else _UNITS_KB
+    if unit and (found := _QUANTITY.fullmatch(value)) and (written := found[2] or unit) in sizes:
+        value = str(round(float(found[1]) * sizes[written] / sizes[unit]))
+    return value, unit
 
 
 class State(NamedTuple):
@@ -310,19 +334,20 @@ class Settings:
         trusted = {
             name: value
             for name, value in defaults.items()
-            if name in (SLOW_LOG, "max_connections", "lc_collate", "lc_ctype")
+            if name in (SLOW_LOG, "max_connections", "lc_collate", "lc_ctype", *LOCALES)
             or ("." in name and name not in _SETTINGS)
         }
         self.restore(State(*({**each, **trusted} for each in self.state)))
-        self._set_initial([(x, y) for x, y in defaults.items() if x not in trusted and x != IGNORED])
+        self._set_defaults([(x, y) for x, y in defaults.items() if x not in trusted and x != IGNORED])
         self._ignored = defaults.get(IGNORED, "").split()
-        self._set_initial([*_options(parameters.get("options", "")), *given])
+        for name, value in (*_options(parameters.get("options", "")), *given):
+            self.set(name, value)
         self._initial, self.committed = self.state.session, self.state
 
-    def _set_initial(self, assignments: list[tuple[str, str]]) -> None:
+    def _set_defaults(self, assignments: list[tuple[str, str]]) -> None:
         for name, value in assignments:
             if name.lower() == "timezone" and not zones.checked(value):
-                # JDBC always sends the zone of its machine, and must be able to connect.
+                # An error would refuse every login, including the one that corrects the default.
                 message = f'time zone "{value:.100}" is not recognized; the session uses UTC'
                 self._warn(PgError("01000", message, severity="WARNING"))
             else:
@@ -458,7 +483,7 @@ class Settings:
         if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:
             raise PgError("54000", f"a setting can have at most {VALUE_LENGTH_MAX:,} characters")
         if (setting := _SETTINGS.get(name)) is None:
-            if not _CUSTOM_NAME.fullmatch(name):
+            if not _CUSTOM_NAME.fullmatch(name) or name.startswith("crescando."):
                 raise _unrecognized(name)
             return value
         if name == SLOW_LOG and not self.is_superuser():
@@ -466,6 +491,9 @@ class Settings:
         checked = setting.check(value) if setting.check else None
         if name == "datestyle":  # A value without an order keeps the present one.
             checked = _date_style(value, self.path.date_order)
+        if name in LOCALES and value != (current := self.get(name)):
+            # Formats come from the database, so a session can only choose another name for them.
+            checked = value if _has_plain_formats(name, value) and _has_plain_formats(name, current) else None
         if checked is None:
             raise _refusal(setting, value)
         if name == "default_transaction_read_only" and checked == "off" and self._is_read_only_login:

@@ -1,19 +1,34 @@
-"""The system views whose rows come from the server instead of the store."""
+"""The system views and functions whose results come from the server instead of the store."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 
 from crescando.sql.postgres.zones import catalog_rows
+from crescando_postgres.catalog.overloads import FUNCTIONS
 from crescando_postgres.catalog.relations import RELATIONS, Row, rows_of
-from crescando_postgres.session.settings import display_name
+from crescando_postgres.session.settings import display_name, in_base_unit
 from crescando_postgres.session.state import SessionState
+
+
+def _address_part(is_server: bool, part: int, session: SessionState) -> str | int | None:
+    backend = session.backends.get(session.pid)
+    return None if backend is None else (backend.server_address if is_server else backend.address)[part]
+
+
+FUNCTIONS.add("inet_client_addr", "-> inet", partial(_address_part, False, 0))
+FUNCTIONS.add("inet_client_port", "-> int4", partial(_address_part, False, 1))
+FUNCTIONS.add("inet_server_addr", "-> inet", partial(_address_part, True, 0))
+FUNCTIONS.add("inet_server_port", "-> int4", partial(_address_part, True, 1))
 
 
 @rows_of("pg_settings", "session")
 def _settings(session: SessionState) -> Iterator[Row]:
-    return ({"name": display_name(x), "setting": y} for x, y in sorted(session.settings.items()))
+    for name, value in sorted(session.settings.items()):
+        setting, unit = in_base_unit(name, value)
+        yield {"name": display_name(name), "setting": setting, "unit": unit}
 
 
 @rows_of("pg_timezone_names", "session")

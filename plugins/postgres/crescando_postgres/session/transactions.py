@@ -43,6 +43,8 @@ class Transaction:
     ----------
     is_explicit : bool
         Whether BEGIN has started a block.
+    is_pipelined : bool
+        Whether a statement of the extended protocol has run, which makes an implicit transaction a block.
     is_failed : bool
         Whether an error has aborted the block.
     is_open : bool
@@ -86,7 +88,7 @@ class Transaction:
             settings.end_transaction(is_commit)
         if settings.clock.start_s:
             settings.fix_time(0.0)
-        self.is_explicit = self.is_failed = self.has_queried = False
+        self.is_explicit = self.is_pipelined = self.is_failed = self.has_queried = False
         del self._irreversible[:]
         self.isolation, self._deferrable = settings.default_isolation, settings.default_deferrable
         self.is_read_only = settings.default_read_only or self._is_read_only_login
