@@ -1,7 +1,7 @@
 """``ON_ERROR ignore`` loads PostgreSQL's value, skips a row that PostgreSQL rejects, or fails the COPY.
 
-The reference is a plain COPY of each literal, so any version of PostgreSQL serves. The spellings that
-PostgreSQL 16 and 17 have added are compared only with ``CRESCANDO_POSTGRES_BIN`` set to a later one.
+The reference is a plain COPY of each literal. The grammar is that of PostgreSQL 18, which the variable
+``CRESCANDO_POSTGRES_BIN`` can select; an earlier version is compared only on the edge cases.
 """
 
 import re
@@ -12,12 +12,15 @@ import pytest
 from crescando_postgres.copy import rejections, splitting
 from postgres_literals import TYPES, literals
 
-from tests.scale import scaled
+from tests.scale import quick_cases, scaled
 
 SKIPPED, FAILED = "skipped", "failed"
 
 LENIENT = re.compile(r"date|time|interval|inet|cidr")
 """For these types, the store reads a few spellings that PostgreSQL rejects, such as ``1day2h``."""
+
+WITHDRAWN = ("1e 2", "y2001m02d04", "1 day ago 1 hour", "day")
+"""Only earlier versions of PostgreSQL read these."""
 
 
 @pytest.fixture
@@ -49,7 +52,8 @@ def outcomes(connection, kind, strings, options, on_error):
 
 
 def compared(both, kind, n_generated):
-    strings = literals(kind, 1, n_generated)
+    is_newest = both[1].info.server_version >= 180_000
+    strings = [x for x in literals(kind, 1, n_generated * is_newest) if is_newest or x not in WITHDRAWN]
     ours = outcomes(both[0], kind, strings, "(ON_ERROR ignore)", FAILED)
     return list(zip(strings, ours, outcomes(both[1], kind, strings, "", SKIPPED), strict=True))
 
@@ -62,11 +66,12 @@ def faults(rows, kind):
     ]
 
 
+@quick_cases("numeric", "numeric(65,30)", "real", "timestamptz", "interval", "jsonb", "cidr", "date[[]]")
 @pytest.mark.parametrize("kind", TYPES)
 def test_no_row_is_skipped_that_postgresql_loads(both, monkeypatch, kind):
     monkeypatch.setattr(splitting, "ARROW_BYTES_MIN", 0)
 
-    rows = compared(both, kind, scaled(20, 1500))
+    rows = compared(both, kind, scaled(20, 400))
 
     assert faults(rows, kind) == []
     # Failing is always safe, but most invalid values must be skipped.

@@ -216,7 +216,7 @@ def test_definitions(ours):
         ALTER TABLE copy1 ADD UNIQUE NULLS DISTINCT (a, b);
         ALTER TABLE IF EXISTS missing ADD x int;
         COMMENT ON TABLE copy1 IS 'it''s';
-        ANALYZE copy1;
+        VACUUM ANALYZE copy1;
         DROP INDEX ONE;
         TRUNCATE copy1;
         INSERT INTO copy1 VALUES (1)

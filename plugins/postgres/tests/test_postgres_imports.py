@@ -10,7 +10,7 @@ import crescando
 
 CATALOG = (
     "access constraints names namespaces originals sequences source_functions source_objects sources "
-    "user_types"
+    "source_refusals user_types"
 )
 DEFINITIONS = "errors schema spec"
 SERVICES = (
@@ -19,7 +19,7 @@ SERVICES = (
     "nodes.server.systemd query.usage runtime.interpreter transactions.locks.load_locks "
     "client.locks.listing client.locks.table locking.messages locking.queues types "
     "client.execution.default_values client.execution.sql_types warming common.logs "
-    "certificates cluster.served client.locks.questions"
+    "certificates cluster.served client.locks.questions common.text"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}

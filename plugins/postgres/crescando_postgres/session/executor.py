@@ -315,7 +315,7 @@ class Executor:
 
     def _needs_refresh(self, translated: Translated) -> bool:
         return translated.needs_refresh or (
-            translated.calls_source and not self._shared.freshness.are_followed_here(translated.mirrors)
+            bool(translated.calls_source) and not self._shared.freshness.are_followed_here(translated.mirrors)
         )
 
     def _is_fresh(self, sources: Sources) -> bool:
