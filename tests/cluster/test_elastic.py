@@ -258,6 +258,7 @@ def test_a_process_that_failed_is_taken_off_the_ring() -> None:
 def test_by_force_fewer_copies_are_kept_than_promised_and_expansions_bring_them_back() -> None:
     with opened(3, storages=3) as store:
         cluster = store.cluster
+        cluster.set_min_replicas(1)
         with Mixed(store, n_rows=2_000, levels=LEVELS, seed=11) as load:
             await_traffic(load)
             with pytest.raises(SpecError, match="too few processes would remain for 3 replicas"):

@@ -37,6 +37,7 @@ def busy_executors(pid):
 @pytest.mark.skipif(sys.platform != "linux", reason="finds the executors in /proc")
 def test_the_pipeline_survives_executors_and_storage_nodes():
     with closing(Cluster(storages=4, replication=3)) as cluster:
+        cluster.store.cluster.set_min_replicas(1)  # Some ranges lose two of their replicas.
         command = [sys.executable, "-m", "examples.spark_flights", "--master", "local-cluster[2,1,1024]"]
         command += ["--url", cluster.url, "--tls", cluster.certificate]
         demo = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, start_new_session=True)
