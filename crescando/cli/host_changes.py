@@ -35,11 +35,10 @@ from crescando.nodes.launch.host_folders import (
     write_folder,
 )
 from crescando.nodes.launch.host_names import check_reachable, checked_host
-from crescando.nodes.launch.revocation import ISSUED_FILE, announce, revoke
+from crescando.nodes.launch.revocation import ISSUED_FILE, announce, deny_list, revoke
 from crescando.nodes.launch.rolling import POLL_S, host_dependence
 from crescando.nodes.monitor.health import fetch_health
 from crescando.nodes.monitor.readiness import ROUTERS_MIN
-from crescando.transport.credentials import DENIED_FILE
 from crescando.types import FULL_RING
 
 LEAVE_S = 10.0
@@ -168,7 +167,7 @@ def _announce(file: ClusterFile, host: str, serials: tuple[str, ...]) -> None:
     if not serials:
         _note(f"warning: the keys of {host} stay valid, since {_unknown_keys(file, host)}")
         return
-    denied, leaving = file.certificates / DENIED_FILE, _nodes_on(file, host)
+    denied, leaving = deny_list(file.certificates), _nodes_on(file, host)
     others = [entry for entry in file.entries if entry not in leaving]
     for folder in {folder_of(entry.host) / "certs" for entry in others}:
         if folder.is_dir():  # Copying it again must not undo the revocation.
@@ -183,7 +182,7 @@ def _announce(file: ClusterFile, host: str, serials: tuple[str, ...]) -> None:
 def _unknown_keys(file: ClusterFile, host: str) -> str:
     return (
         f"{file.certificates / ISSUED_FILE} lists no certificate of {host}; add their serial numbers to "
-        f"{file.certificates / DENIED_FILE} on every host"
+        f"{deny_list(file.certificates)} on every host"
     )
 
 

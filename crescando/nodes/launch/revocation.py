@@ -25,12 +25,17 @@ RELOAD_S = 15.0
 POLL_S = 0.25
 
 
+def deny_list(folder: Path) -> Path:
+    """Return the path of the deny-list in a certificate directory."""
+    return folder / DENIED_FILE
+
+
 def revoke(folder: Path, host: str) -> tuple[str, ...]:
     """Add every certificate that a host has received to the deny-list in `folder`; return their serials."""
     issued = [line.split() for line in _lines(folder / ISSUED_FILE)]
     if serials := tuple(words[0] for words in issued if words[1:] == [host]):
-        denied = [*_lines(folder / DENIED_FILE), *(f"{serial}  # {host}" for serial in serials)]
-        write_private(folder / DENIED_FILE, "".join(f"{x}\n" for x in dict.fromkeys(denied)).encode())
+        denied = [*_lines(deny_list(folder)), *(f"{serial}  # {host}" for serial in serials)]
+        write_private(deny_list(folder), "".join(f"{x}\n" for x in dict.fromkeys(denied)).encode())
     return serials
 
 
