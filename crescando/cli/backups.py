@@ -47,6 +47,7 @@ def register(commands: Any) -> None:
 
 
 def _recover(args: argparse.Namespace) -> int:
+    from crescando.mirror import row_counts
     from crescando.nodes.credentials import client_credentials
     from crescando.nodes.recovery.coordinator import recover
 
@@ -54,7 +55,7 @@ def _recover(args: argparse.Namespace) -> int:
     with chdir(folder):
         done = recover(file, client_credentials(file.certificates, ADMIN), force=args.force)
     with connected(file, folder, connect_s=120) as store:
-        rows = {name: store.table(name).count() for name in store.tables()}
+        rows = row_counts(store, store.tables())
     if args.json:
         print(json.dumps(asdict(done) | {"rows": rows}))
     else:

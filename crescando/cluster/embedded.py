@@ -11,7 +11,6 @@ import warnings
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -182,24 +181,24 @@ class Cluster(Administration):
             backend.returned_bytes_max = None
         return backend
 
-    def serve(self, address: str, tls: Path | str | None, lifetime: timedelta | None = None) -> str:
-        """Accept remote clients; see `Store.serve`. `lifetime` is that of a certificate that `tls` issues."""
-        from crescando.cluster.served import LIFETIME, published
+    def serve(self, address: str, tls: Path | str | None) -> str:
+        """Accept remote clients; see `Store.serve`."""
+        from crescando.cluster.served import published
 
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
         if tls is not None:
-            return self._listen(address, lifetime, tls)
+            return self._listen(address, tls)
         if self.path is None:
             raise SpecError("a store without a data directory needs certificates; use serve(tls=...)")
         try:
-            listen = partial(self._listen, address, LIFETIME)
+            listen = partial(self._listen, address)
             return self._directory_lock.enter_context(published(self._lock, listen))
         except BaseException:
             self._loop.call(self._stop_serving)
             raise
 
-    def _listen(self, address: str, lifetime: timedelta | None, tls: Path | str) -> str:
+    def _listen(self, address: str, tls: Path | str) -> str:
         from crescando.nodes.server.embedded import EmbeddedServer
 
         server = EmbeddedServer(
@@ -209,7 +208,6 @@ class Cluster(Administration):
             self._routers.members,
             tls,
             self.components,
-            lifetime,
             self._assembly.spec.client,
         )
         url = server.start(address)

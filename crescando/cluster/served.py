@@ -41,7 +41,7 @@ def published(lock: DirectoryLock, listen: Callable[[Path], str]) -> Iterator[st
         try:
             folder = stack.enter_context(lock.private_folder(ACCESS))
             authority = Authority.create(folder, lifetime=LIFETIME)
-            authority.issue("client/local", "admin/local", path=folder / _CLIENT, lifetime=LIFETIME)
+            authority.issue("client/local", "admin/local", path=folder / _CLIENT)
             url = listen(folder)
             if url.startswith(f"{SCHEME}127."):
                 write_private(folder / _NETWORK, _network().encode())

@@ -19,6 +19,7 @@ from typing import Any
 
 from crescando.common.arguments import former_arguments
 from crescando.common.paths import local_path
+from crescando.common.text import utf8_text
 from crescando.composition.assembly import InitialProcesses
 from crescando.durability.roster_file import ROSTER
 from crescando.errors import PluginError, SpecError, nearest_name
@@ -324,11 +325,9 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
 def read_source(path: Path) -> str:
     """Return the decoded content of a cluster file, or raise `SpecError`."""
     try:
-        return path.read_bytes().decode("utf-8-sig")
+        return utf8_text(path.read_bytes(), str(path))
     except OSError as error:
         raise SpecError(f"{path} cannot be read: {error.strerror}; specify another file with -f") from error
-    except UnicodeDecodeError as error:
-        raise SpecError(f"{path} has an invalid byte at offset {error.start}; save it as UTF-8") from error
 
 
 def parse_cluster_file(path: Path, source: str) -> ClusterFile:

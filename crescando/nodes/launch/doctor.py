@@ -37,6 +37,8 @@ from crescando.spec import default_min_replicas
 from crescando.transport.causes import REFUSED
 from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.warming import VARIABLE, compiling, is_bundled
+from crescando.warming import folder as kernel_cache
+from crescando.warming.trust import why_unsafe_cache
 
 Grade = Literal["good", "warning", "fault"]
 
@@ -110,6 +112,9 @@ def _check_host() -> Iterator[CheckResult]:
         )
     elif os.environ.get(VARIABLE) == "numpy":
         yield CheckResult("kernels", "good", f"using NumPy kernels, as set by {VARIABLE}")
+    elif not is_bundled() and (reason := why_unsafe_cache(kernel_cache())):
+        fix = "delete it, or set XDG_CACHE_HOME to a directory that only you can write"
+        yield CheckResult("kernels", "warning", f"scans are slower, because {reason}", fix)
     elif compiling() is not None:
         yield CheckResult(
             "kernels", "good", "not compiled yet; `crescando up` compiles them once, in the background"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from datetime import timedelta
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -54,8 +53,6 @@ class EmbeddedServer:
         A certificate file that names every process and ``node/store``, or a CA directory that issues one.
     components : Components, optional
         The store's plug-ins; the built-in ones by default.
-    lifetime : timedelta, optional
-        The validity period of an issued certificate, instead of the CA's default.
     client_limits : ClientLimits, optional
         The limits that remote clients adopt.
     """
@@ -68,11 +65,9 @@ class EmbeddedServer:
         routers: Callable[[], tuple[ProcessId, ...]],
         tls: Path | str,
         components: Components | None = None,
-        lifetime: timedelta | None = None,
         client_limits: ClientLimits | None = None,
     ) -> None:
         self._client_limits = changed_limits(client_limits or ClientLimits())
-        self._lifetime = lifetime
         self._components = components or Components.of(ClusterSpec())
         self._encode, self._decoder = self._components.codec
         self._loop = loop
@@ -155,7 +150,7 @@ class EmbeddedServer:
         names = sorted(
             {f"{process.role}/{process.node}" for process in processes if process.role != "client"}
         )
-        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names, lifetime=self._lifetime)
+        return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names)
 
     def _admit(self, process: ProcessId) -> None:
         """Reissue the certificate to include a new process, if the CA is on this host."""

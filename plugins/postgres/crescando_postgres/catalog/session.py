@@ -43,7 +43,6 @@ class Session(SystemSession):
     export_snapshot: Callable[[], str]
     assignments: list[tuple[str, str | None, bool]] = field(default_factory=list)
     """The name of each setting to change, its value (None to reset it) and whether the change is local."""
-    warnings: set[str] = field(default_factory=set)
     sleep_s: float = 0.0
     waits: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """The acquisitions and releases of advisory locks."""

@@ -44,6 +44,6 @@ def store_address(store: crescando.Store[Any], args: argparse.Namespace) -> Iter
         with tempfile.TemporaryDirectory(prefix="crescando-postgres-") as parent, _protected(parent):
             folder = os.path.join(parent, "certs")  # The authority takes its own lock on this one.
             authority = Authority.create(folder, lifetime=LIFETIME)
-            certificate = authority.issue("client/local", "admin/local", lifetime=LIFETIME)
-            url = store.cluster.serve("127.0.0.1:0", folder, LIFETIME)
+            certificate = authority.issue("client/local", "admin/local")
+            url = store.cluster.serve("127.0.0.1:0", folder)
             yield StoreAddress(os.fsencode(url), os.fsencode(certificate))

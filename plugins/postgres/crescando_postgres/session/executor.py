@@ -359,8 +359,6 @@ class Executor:
         return await replan() if replan else (await self.planner.renew(plan), parameters)
 
     async def _apply_effects(self, session: catalog.Session) -> None:
-        for message in session.warnings:
-            self._warn(PgError("01000", message, severity="WARNING"))
         for wait in session.waits:
             await self.interrupts.run(wait())
         if session.sleep_s:
