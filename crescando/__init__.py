@@ -99,7 +99,7 @@ if TYPE_CHECKING:
     from crescando.session.store import Session, Store
     from crescando.transactions.locks.advisory import AdvisoryLocks
 
-__version__ = "0.8.0"
+__version__ = "0.9.0.dev0"
 
 __all__ = [
     "AdvisoryLocks",

@@ -7,8 +7,8 @@ raises the cluster's level. Its clients need their own level, and work on at the
 =============  ==================  ==================
 cluster level  nodes               clients
 =============  ==================  ==================
-10             0.7 and 0.8, mixed  0.7
-11             0.8 and 0.9, mixed  0.7 and 0.8
+11             0.8 and 0.9, mixed  0.8
+12             0.9 and the next    0.8 and 0.9
 =============  ==================  ==================
 
 ``docs/developers/contributing.md`` describes how to change a message under these rules.
@@ -16,11 +16,9 @@ cluster level  nodes               clients
 
 from __future__ import annotations
 
-import msgspec
+VERSION = "0.9.0.dev0"
 
-VERSION = "0.8.0"
-
-LEVEL = 11
+LEVEL = 12
 """The level of this release."""
 
 PREVIOUS_LEVEL = LEVEL - 1
@@ -28,10 +26,10 @@ PREVIOUS_LEVEL = LEVEL - 1
 FIRST_LEVEL = 10
 """The level of a Config or a peer that states none. The numbers below it are protocol versions."""
 
-DISK_FORMATS = {10: 9, 11: 10}
+DISK_FORMATS = {11: 10, 12: 11}
 """The disk format of each supported level."""
 
-_RELEASES = {8: "0.5.0", 9: "0.6.0", 10: "0.7.0", LEVEL: VERSION}
+_RELEASES = {8: "0.5.0", 9: "0.6.0", 10: "0.7.0", 11: "0.8.0", LEVEL: VERSION}
 
 
 def release_of(level: int) -> str:
@@ -49,11 +47,6 @@ def level_of(config: object) -> int:
 def level_of_format(disk_format: int) -> int:
     """Return the lowest supported level at which a cluster can continue from a disk format."""
     return min(level for level, written in DISK_FORMATS.items() if written >= disk_format)
-
-
-def narrowed[S: msgspec.Struct](message: msgspec.Struct, base: type[S]) -> S:
-    """Return a message as its base class, which lacks the fields that later levels have appended."""
-    return base(*msgspec.structs.astuple(message)[: len(base.__struct_fields__)])
 
 
 def node_refusal(node: str, node_level: int, cluster_level: int) -> str:

@@ -333,7 +333,7 @@ def _top(args: argparse.Namespace) -> int:
                 print(_format_counters(before, counters, now_s - since_s), flush=True)
                 if statements := being_prepared(processes):
                     print(f"\n{_format_statements(statements)}", flush=True)
-                if waits := format_waits(store, cluster._description.cluster_level):
+                if waits := format_waits(store):
                     print(f"\n{waits}", flush=True)
             before, since_s, n_reports = counters, now_s, n_reports + 1
             if n_reports == args.times:

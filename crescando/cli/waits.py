@@ -14,16 +14,11 @@ from crescando.locking.queues import ADVISORY, NEW_OBJECTS
 if TYPE_CHECKING:
     from crescando.session.store import Session
 
-LOCK_MANAGER_LEVEL = 11
-"""Below this level, the routers refuse the messages for the lock manager."""
-
 STATEMENT_LENGTH_MAX = 60
 
 
-def format_waits(store: Session, cluster_level: int) -> str:
+def format_waits(store: Session) -> str:
     """Return a line for each waiter, followed by one for each of its blockers; or nothing without waits."""
-    if cluster_level < LOCK_MANAGER_LEVEL:
-        return ""
     table = LockTable.of(store._dispatcher)
     parties = table.listing.fetch()
     waits = {party: each.waiting for party, each in parties.items() if each.waiting is not None}

@@ -23,7 +23,7 @@ import numpy as np
 
 from crescando.catalog.differences import difference
 from crescando.errors import PluginError, RemoteProtocolError
-from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
+from crescando.levels import FIRST_LEVEL, LEVEL
 from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
@@ -169,8 +169,8 @@ class _Table(msgspec.Struct, frozen=True, array_like=True):
     write: tuple[ProcessId, ...] | str = ()
 
 
-class _FirstState(msgspec.Struct, frozen=True, array_like=True):
-    """The encoding at `FIRST_LEVEL`. Routers of two releases compare its digest, so it cannot change."""
+class _State(msgspec.Struct, frozen=True, array_like=True):
+    """Routers of two releases compare the digest of its encoding, so it can change only with the level."""
 
     plugin: Plugin
     rules: str  # The fields of the `BaseConfig` subclass, as JSON.
@@ -183,9 +183,6 @@ class _FirstState(msgspec.Struct, frozen=True, array_like=True):
     headroom: Headroom = NO_SHORTAGE
     retired: frozenset[str] = frozenset()
     restores: tuple[tuple[ProcessId, Restore], ...] = ()  # Those in progress, each with its client.
-
-
-class _State(_FirstState, frozen=True, array_like=True):
     cluster_level: int = FIRST_LEVEL
 
 
@@ -382,7 +379,7 @@ class TableConfig:
             return [{}]
         if sender.role != "client":
             return [Refusal(f"{sender} is not a client; only clients can read and write")]
-        if is_spanning(table) and not is_read and self.cluster_level > FIRST_LEVEL:
+        if is_spanning(table) and not is_read:
             return [self._spanning_route(sender, spanning(table))]
         known = self._tables.get(table)
         if known is None:
@@ -573,12 +570,11 @@ class TableConfig:
     def _original(self, schema: TableSchema, name: str) -> TableSchema | None:
         """Return the table that a new one serves, or that it is to replace under this name."""
         stored = [each for each in self.tables if each.id in self._tables and not each.view]
-        if self.cluster_level > FIRST_LEVEL:
-            served = served_id(schema)
-            # A mirror forks a followed table without locking it.
-            for each in stored:
-                if each.id == served or (served is None and each.name == name and each.followed):
-                    return each
+        served = served_id(schema)
+        # A mirror forks a followed table without locking it.
+        for each in stored:
+            if each.id == served or (served is None and each.name == name and each.followed):
+                return each
         return next((each for each in stored if each.name == name and each.locked_by), None)
 
     def _new_holders(
@@ -745,8 +741,7 @@ class TableConfig:
 
     @cached_property
     def _encoded(self) -> bytes:
-        state = narrowed(self._state, _FirstState) if self.cluster_level == FIRST_LEVEL else self._state
-        return msgspec.msgpack.encode(state, order="deterministic")
+        return msgspec.msgpack.encode(self._state, order="deterministic")
 
     def encode(self) -> bytes:
         return self._encoded

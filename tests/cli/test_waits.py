@@ -5,9 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import crescando
-from crescando.cli.waits import LOCK_MANAGER_LEVEL, format_waits
-from crescando.client.locks.table import LockTable
-from crescando.levels import LEVEL
+from crescando.cli.waits import format_waits
 from tests.cluster.test_large_writes import eventually
 
 
@@ -20,7 +18,7 @@ def store():
 
 
 def lines(store):
-    return [" ".join(each.split()) for each in format_waits(store, LEVEL).splitlines()[1:]]
+    return [" ".join(each.split()) for each in format_waits(store).splitlines()[1:]]
 
 
 def update(client):
@@ -39,12 +37,3 @@ def test_python_clients_are_shown_by_name(store, waiter):
         transaction.commit()
         waiting.result(30)
     assert lines(clients["operator"]) == []
-
-
-def test_nothing_is_sent_before_an_upgrade_is_final(store):
-    operator = store.session("operator")
-    queues = LockTable.of(operator._dispatcher).queues
-    assert format_waits(operator, LOCK_MANAGER_LEVEL - 1) == ""
-    assert (queues.epoch, queues.outbox) == (0, [])
-    format_waits(operator, LOCK_MANAGER_LEVEL)
-    eventually(lambda: queues.epoch == 1)

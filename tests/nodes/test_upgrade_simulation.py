@@ -78,12 +78,12 @@ def test_stopping_all_nodes_finalizes_even_after_a_rollback(site):
     for name in ("s1", "r1"):
         site.restart(name, is_old=True)
         site.heal()
-    assert (site.level, formats_of(site)) == (PREVIOUS_LEVEL, {9})
+    assert (site.level, formats_of(site)) == (PREVIOUS_LEVEL, {10})
     site.power_off()
     site.old.clear()
     site.heal()
     site.until(lambda: False, 3)
-    assert (site.level, formats_of(site)) == (LEVEL, {10})
+    assert (site.level, formats_of(site)) == (LEVEL, {11})
     assert site.read()
 
 
@@ -93,11 +93,11 @@ def test_power_failures_do_not_finalize(site, upgraded):
     for _ in range(2):
         site.power_off()
         site.heal()
-        assert (site.level, formats_of(site)) == (PREVIOUS_LEVEL, {9})
+        assert (site.level, formats_of(site)) == (PREVIOUS_LEVEL, {10})
         site.old.clear()  # The hosts had the new release installed already.
     assert site.configure(upgrade.finalization(site.survey()))
     site.until(lambda: False, 3)
-    assert (site.level, formats_of(site)) == (LEVEL, {10})
+    assert (site.level, formats_of(site)) == (LEVEL, {11})
     site.power_off()
     site.heal()
     assert site.level == LEVEL
@@ -114,7 +114,7 @@ def test_a_finalized_cluster_starts_without_an_old_node(site):
         machine.boot()
     census = Census({name: each.node._startup.poller.state for name, each in site.machines.items()})
     assert census.states.keys() == site.machines.keys() - {"u2"}
-    assert "u2 runs crescando 0.7.0, but the cluster's upgrade to 0.8" in census.outdated["u2"]
+    assert "u2 runs crescando 0.8.0, but the cluster's upgrade to 0.9" in census.outdated["u2"]
     assert site.until(site.read, 60)
     assert site.level == LEVEL
 
@@ -136,7 +136,7 @@ def test_a_founder_refuses_another_release(founders):
     founders.machines["s1"].boot()
     new.boot()
     assert founders.until(lambda: new.is_refused, 5)
-    assert "s1 runs crescando 0.7.0, and s2 0.8" in new.exits[0]
+    assert "s1 runs crescando 0.8.0, and s2 0.9" in new.exits[0]
 
 
 def test_a_late_founder_of_the_previous_release_is_refused(founders):
@@ -151,7 +151,7 @@ def test_a_late_founder_of_the_previous_release_is_refused(founders):
 
 def test_finalization_names_old_and_silent_nodes(site):
     site.upgrade(sorted(site.old - {"s2", "u3"}))
-    with pytest.raises(SpecError, match=r"earlier version: (s2|u3) \(0.7.0\), (s2|u3) \(0.7.0\); first run"):
+    with pytest.raises(SpecError, match=r"earlier version: (s2|u3) \(0.8.0\), (s2|u3) \(0.8.0\); first run"):
         upgrade.finalization(site.survey())
     site.upgrade(["s2"])
     site.machines["u3"].halt()
@@ -183,7 +183,7 @@ def test_status_and_metrics_show_the_upgrade(site):
     assert health.is_healthy
     assert [each.kind for each in health.warnings] == ["upgrade_pending"]
     assert health.to_json()["versions"]["is_upgrade_pending"]
-    assert (sample("crescando_upgrade_pending"), sample("crescando_level")) == ("1.0", "10.0")
+    assert (sample("crescando_upgrade_pending"), sample("crescando_level")) == ("1.0", "11.0")
     site.configure(upgrade.finalization(site.survey()))
     assert not health_of(site).warnings
-    assert (sample("crescando_upgrade_pending"), sample("crescando_level")) == ("0.0", "11.0")
+    assert (sample("crescando_upgrade_pending"), sample("crescando_level")) == ("0.0", "12.0")

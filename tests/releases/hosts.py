@@ -27,7 +27,7 @@ ADDRESSES = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 NODES_PER_HOST = 3
 REGIONS = ["eu", "us"]
 
-OLD_FORMAT, NEW_FORMAT = 9, 10
+OLD_FORMAT, NEW_FORMAT = 10, 11
 """The disk formats of the previous release and of today's."""
 
 

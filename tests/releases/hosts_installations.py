@@ -12,7 +12,7 @@ from typing import NamedTuple
 import crescando
 from tests.releases.checkouts import DISTRIBUTED, ROOT, TODAY, extract, source_of, variables_of
 
-PREVIOUS = "0.7.0"
+PREVIOUS = "0.8.0"
 """The release from which today's can be upgraded without a stop."""
 
 PROJECTS = (".", "plugins/postgres", "plugins/regions")

@@ -212,6 +212,7 @@ def _append_rare_messages(writer):
         (slow, ReportHeadroom(0)),
         (slow, ReportHeadroom(None)),
         (client, control.SetLock(b"name", 1, True)),
+        (client, control.Finalize(writer.config.cluster_level, "", 0)),
         (client, control.SetMinReplicas(0)),
         (client, control.SetMinReplicas(2)),
         (client, control.SetMinReplicas(1)),

@@ -7,8 +7,8 @@ import signal
 from tests.nodes.clusters import until
 
 APPENDED_FIELD = """
-def narrowed(message, base):
-    return message
+class _EncodedConfig(_EncodedConfig, frozen=True, array_like=True, tag="rubberband/7"):
+    appended: int = 0
 """
 
 WRONG_ROW_ON_SIGNAL = """
@@ -35,7 +35,7 @@ _plant_on_signal()
 
 
 def with_appended_field(installation, folder):
-    """Return a copy of today's release that keeps the new fields in a Config of the previous level."""
+    """Return a copy of today's release that appends a field to a Config of the previous level."""
     return _extended(installation, folder, "routing/rubberband/config.py", APPENDED_FIELD)
 
 

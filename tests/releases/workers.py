@@ -8,8 +8,8 @@ from pathlib import Path
 
 from tests.releases.checkouts import ROOT, TODAY, environment_of, source_of
 
-PREVIOUS = "0.7.0"
-PREVIOUS_LEVEL = 10
+PREVIOUS = "0.8.0"
+PREVIOUS_LEVEL = 11
 """The release from which a cluster can be upgraded without a stop, and its level."""
 
 TIMEOUT_S = 900

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.levels import FIRST_LEVEL, LEVEL
 from crescando.routing import BaseConfig, Command, TableConfig, found_config
 from crescando.routing.control import CreateTable, Join, Stage
 from crescando.schema import FOLLOWED, ColumnDef, DataType, TableSchema
@@ -16,7 +15,7 @@ from crescando.transactions.drafts.catalog import serving_name, storage_for
 from crescando.transactions.write_paths import LARGE_ROWS
 from crescando.types import HIDDEN
 from tests.nodes.clusters import until
-from tests.routing.test_tables import CLIENT, S1, S3, after
+from tests.routing.test_tables import CLIENT, S1, after
 
 N = LARGE_ROWS + 2_000
 ADD = "UPDATE t SET v = t.v + src.v FROM src WHERE src.id = t.id"
@@ -184,11 +183,10 @@ def test_storage_refuses_hidden_tables_that_a_config_has_misplaced(store, monkey
     assert_totals(store, (N, 0))
 
 
-@pytest.mark.parametrize(("level", "holder"), [(FIRST_LEVEL, S3), (LEVEL, S1)])
 @pytest.mark.parametrize("is_followed", [False, True])
-def test_routers_place_by_the_served_table_only_after_an_upgrade(level, holder, is_followed):
+def test_routers_place_by_the_served_table(is_followed):
     table = TableSchema("t", (ColumnDef("k", DataType.INT64, False),), "k")
-    config = after(found_config(Next).at_level(level), CLIENT, Join(CLIENT))
+    config = after(found_config(Next), CLIENT, Join(CLIENT))
     config = after(after(config, CLIENT, CreateTable(table)), CLIENT, Command("on", ("s3",)))
     (table,) = config.tables
     name = serving_name("x", table)
@@ -196,4 +194,4 @@ def test_routers_place_by_the_served_table_only_after_an_upgrade(level, holder, 
         followed = replace(table, options=((FOLLOWED, "source"),))
         config, name = config._with(catalog=replace(config.catalog, tables=(followed,))), f"{HIDDEN}x$t"
     config = after(config, CLIENT, Stage(0, 1, tables=(storage_for(table, name),)))
-    assert config.replicas(config.catalog.table(name).id) == (holder,)
+    assert config.replicas(config.catalog.table(name).id) == (S1,)

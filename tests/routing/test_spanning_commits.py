@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.errors import ConflictError, PluginRefusedError
-from crescando.levels import FIRST_LEVEL
 from crescando.routing import Refusal
 from crescando.routing.batch import spanning
 from crescando.types import FULL_RING
@@ -104,11 +103,9 @@ def test_the_written_tables_still_need_the_same_nodes(store):
     assert values(store, "a1") == values(store, "b2") == {(0, 0)}
 
 
-def test_routers_add_the_voters_only_to_a_write_and_after_an_upgrade():
+def test_routers_add_the_voters_only_to_a_write():
     config, commit = with_table("a2"), replace(WRITE, table=spanning(0))
     assert config.destset(commit) == {S1: (), S2: (FULL_RING,), S3: ()}
-    with pytest.raises(Refusal, match="no table has the id -2"):
-        config.at_level(FIRST_LEVEL).destset(commit)
     with pytest.raises(Refusal, match="no table has the id -2"):
         config.destset(replace(READ, table=spanning(0)))
     with pytest.raises(Refusal, match="frozen"):

@@ -30,7 +30,6 @@ from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operat
 from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError
-from crescando.levels import FIRST_LEVEL, level_of
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
@@ -329,11 +328,10 @@ def _fork_refusal(
 
 def _placement_refusal(config: StoreConfig, table: TableSchema, source: int) -> str:
     """Refuse to take a table's rows from a source that is empty on one of its processes."""
-    if level_of(config) > FIRST_LEVEL:
-        for process in sorted(config.storages):
-            if config.stores(process, table.id) and not config.stores(process, source):
-                name = config.catalog.visible(table).name
-                return f"{config.plugin} must store table {name!r} and its hidden tables on the same nodes"
+    for process in sorted(config.storages):
+        if config.stores(process, table.id) and not config.stores(process, source):
+            name = config.catalog.visible(table).name
+            return f"{config.plugin} must store table {name!r} and its hidden tables on the same nodes"
     return ""
 
 

@@ -25,7 +25,7 @@ import numpy as np
 
 from crescando.common.scopes import common
 from crescando.errors import RemoteProtocolError, SpecError
-from crescando.levels import FIRST_LEVEL, LEVEL, narrowed
+from crescando.levels import FIRST_LEVEL, LEVEL
 from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes, route_one
 from crescando.routing.batch import Message, Submission
@@ -93,10 +93,10 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 
-class _FirstEncoding(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/7"):
-    """The canonical encoding of a Config at `FIRST_LEVEL`, with sets as sorted tuples.
+class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/7"):
+    """The canonical encoding of a Config, with sets as sorted tuples.
 
-    Routers of two releases compare its digest, so neither it nor any type in it can change.
+    Routers of two releases compare its digest, so it can grow only with the level, and no type in it can.
     """
 
     clients: tuple[ProcessId, ...]
@@ -125,11 +125,6 @@ class _FirstEncoding(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     comparison: Comparison = NO_COMPARISON
     min_replicas: int = 1
     hosts: tuple[tuple[ProcessId, str], ...] = ()
-
-
-class _EncodedConfig(_FirstEncoding, frozen=True, array_like=True, tag="rubberband/7"):
-    """The encoding at later levels. Clients of the previous release ignore the appended fields."""
-
     cluster_level: int = FIRST_LEVEL
 
 
@@ -466,7 +461,7 @@ class Rubberband:
 
     def encode(self) -> bytes:
         if self._memo.encoded is None:
-            encoded: _FirstEncoding = _EncodedConfig(
+            encoded = _EncodedConfig(
                 tuple(sorted(self.clients)),
                 tuple(sorted(self.storages)),
                 tuple(sorted(self.supers)),
@@ -495,8 +490,6 @@ class Rubberband:
                 self.hosts,
                 self.cluster_level,
             )
-            if self.cluster_level == FIRST_LEVEL:
-                encoded = narrowed(encoded, _FirstEncoding)
             self._memo.encoded = _ENCODER.encode(encoded)
         return self._memo.encoded
 

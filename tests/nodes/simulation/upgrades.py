@@ -49,7 +49,7 @@ class UpgradedSite(Site):
             state = waiting(startup)
             record = state.applicant.record
             if record.node in self.old:
-                record = replace(record, token=record.token.partition(":")[2])
+                record = replace(record, token=f"{PREVIOUS_LEVEL}:{record.token.partition(':')[2]}")
             return replace(state, applicant=replace(state.applicant, record=record))
 
         def describe_as_released(node):
