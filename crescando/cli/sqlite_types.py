@@ -22,7 +22,8 @@ from crescando.errors import CrescandoError, StatementError
 from crescando.schema import DataType
 from crescando.sql.constant import parse_datetime
 from crescando.sql.lexer import Scanner
-from crescando.sql.lexicon import OPAQUE
+from crescando.sql.lexicon import OPAQUE, STRING
+from crescando.sql.parser import quote_name
 from crescando.sql.tokens import Token, TokenCursor
 from crescando.sql.type_names import read_type
 
@@ -31,7 +32,15 @@ _Test = Callable[[Value], bool]
 _SUSPEND = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:off|false|no|0)")
 _CREATE = re.compile(rf"(?i)create\s+table\s+(?:if\s+not\s+exists\s+)?({NAME})\s*\(")
 _DEFINITION = re.compile(r"(?i)create\s+(?:table|view)\b")
-_CAST = re.compile(rf"(?i){OPAQUE}|\bas\s+(?P<type>real|int|integer|numeric)(?=\s*\))")
+_DIALECT = re.compile(
+    rf"(?i)(?P<create>^create\s+table\s+(?:if\s+not\s+exists\s+)?)(?P<table>{STRING})|{OPAQUE}"
+    r'|\bas\s+(?P<type>real|int|integer|numeric)(?=\s*\))|\bdefault\s*"(?P<default>(?:[^"]|"")*)"'
+)
+"""What only SQLite reads as it does: a string as a table's name, a cast, and a quoted name as a default."""
+_REFERENCE = re.compile(
+    rf"(?i){OPAQUE}|(?:\bforeign\s+key\s*\((?P<own>[^()]*)\)\s*)?"
+    rf"\breferences\s*(?P<parent>{NAME})\s*(?:\((?P<columns>[^()]*)\))?"
+)
 _CAST_TYPES = {"real": "DOUBLE", "int": "BIGINT", "integer": "BIGINT", "numeric": "VARDECIMAL"}
 
 _TABLE_CONSTRAINTS = ("constraint", "primary", "unique", "check", "foreign")
@@ -63,7 +72,7 @@ def translated(commands: Iterable[tuple[int, str]], path: str = "") -> list[tupl
     definitions: dict[int, _Table] = {}
     for index, (line, command) in enumerate(commands):
         if _DEFINITION.match(command):
-            command = _CAST.sub(_wide_cast, command)
+            command = _DIALECT.sub(_standard_form, command)
         if found := _CREATE.match(command):
             definitions[index] = tables[folded(found[1])] = _Table(command, found[1])
         elif insert := read_insert(command):
@@ -72,6 +81,7 @@ def translated(commands: Iterable[tuple[int, str]], path: str = "") -> list[tupl
             command = insert.sql()
         commands[index] = line, command
     for index, table in definitions.items():
+        table.follow_parents(tables)
         commands[index] = commands[index][0], table.sql()
     return commands
 
@@ -83,8 +93,21 @@ def _is_iterdump(commands: list[str]) -> bool:
     return is_quoted and (commands[0], commands[-1]) == ("BEGIN TRANSACTION", "COMMIT")
 
 
-def _wide_cast(found: re.Match[str]) -> str:
+def _standard_form(found: re.Match[str]) -> str:
+    if found["table"]:
+        return found["create"] + _as_name(found["table"])
+    if found["default"] is not None:
+        return "DEFAULT " + literal(found["default"].replace('""', '"'))
     return f"AS {_CAST_TYPES[found['type'].lower()]}" if found["type"] else found[0]
+
+
+def _as_name(name: str) -> str:
+    """Return a name that may be written as a string in the standard form."""
+    return quote_name(name[1:-1].replace("''", "'")) if name[0] == "'" else name
+
+
+def _names(listed: str | None) -> list[str]:
+    return list(map(folded, re.findall(NAME, listed or "")))
 
 
 class _Table:
@@ -96,6 +119,18 @@ class _Table:
         self._columns = [_Column(statement, x) for x in elements if not x[0].is_word(*_TABLE_CONSTRAINTS)]
         self._by_name = {folded(each.name): each for each in self._columns}
         self._stored = [each for each in self._columns if not each.is_generated]
+        self._key: list[str] = []
+        self._references: list[tuple[list[str], str, list[str]]] = []
+        """The columns, the parent table and the parent's columns of each foreign key."""
+        for tokens in elements:
+            own = [folded(tokens[0].text)]
+            if (at := next((n for n, x in enumerate(tokens) if x.is_word("primary")), None)) is not None:
+                is_listed = tokens[0].is_word(*_TABLE_CONSTRAINTS)
+                self._key = [folded(x[0].text) for x in _elements(tokens[at:])] if is_listed else own
+            for found in _REFERENCE.finditer(statement, tokens[0].start, tokens[-1].end):
+                if found["parent"]:
+                    columns = _names(found["own"]) or own
+                    self._references.append((columns, folded(found["parent"]), _names(found["columns"])))
 
     def add(self, insert: Insert, location: str) -> None:
         """Apply the affinities to the rows of a statement, and rule out the types that do not hold them."""
@@ -114,11 +149,20 @@ class _Table:
                         sqlstate="42804",
                     )
 
+    def follow_parents(self, tables: dict[str, _Table]) -> None:
+        """Give the columns of each foreign key the types of the parent's, if those hold their values."""
+        for names, parent_name, parent_names in self._references:
+            if (parent := tables.get(parent_name)) is None:
+                continue
+            for name, parent_column in zip(names, parent_names or parent._key, strict=False):
+                if name in self._by_name and parent_column in parent._by_name:
+                    self._by_name[name].prefer(_store_type(parent._by_name[parent_column].type))
+
     def sql(self) -> str:
         """Return the statement with the chosen types."""
         statement = self._statement
         for each in reversed(self._columns):
-            statement = f"{statement[: each.start]} {next(iter(each.types))}{statement[each.end :]}"
+            statement = f"{statement[: each.start]}{each.name} {each.type}{statement[each.end :]}"
         return statement
 
 
@@ -138,20 +182,31 @@ def _elements(tokens: list[Token]) -> list[list[Token]]:
 
 
 class _Column:
-    """A column definition, whose type lies between the offsets `start` and `end`.
+    """A column definition, whose name and type lie between the offsets `start` and `end`.
 
     `types` has the SQL names of the types that hold its values so far, the best first, each with its test.
     """
 
     def __init__(self, statement: str, tokens: list[Token]) -> None:
         after = next((n for n, x in enumerate(tokens) if n and x.is_word(*_AFTER_TYPE)), len(tokens))
-        self.name, self.start, self.end = tokens[0].text, tokens[0].end, tokens[after - 1].end
+        self.name, self.start, self.end = _as_name(tokens[0].text), tokens[0].start, tokens[after - 1].end
         self.is_generated = any(x.is_word("as") and y.text == "(" for x, y in pairwise(tokens))
         self.first: Value = None
         declared = statement[tokens[1].start : self.end] if after > 1 else ""
         matching = (name for name, words in _AFFINITIES.items() if re.search(words, declared.lower()))
         self._affinity = next(matching, "TEXT" if declared.lower() in _STRINGS else "NUMERIC")
         self.types = _suggested_types(declared, self._affinity) | _GENERAL
+
+    @property
+    def type(self) -> str:
+        """The best type that holds the values so far."""
+        return next(iter(self.types))
+
+    def prefer(self, kind: DataType | None) -> None:
+        """Choose a type if it holds the values."""
+        self.types = {
+            name: holds for name, holds in self.types.items() if _store_type(name) is kind
+        } or self.types
 
     def add(self, value: Value) -> Value:
         """Rule out the types that do not hold a value. Return it as SQLite would store it in this column."""

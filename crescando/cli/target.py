@@ -16,6 +16,11 @@ from crescando.errors import CrescandoError, SpecError
 
 MEMORY = ":memory:"
 TIMEOUT_S = 300.0
+_URL_OPTIONS = (
+    ("tls", "PATH", "certs", "the client's credentials file or its directory"),
+    ("client", "NAME", "app", "the client name, if --tls is a directory"),
+    ("transport", "NAME", "tls", "the cluster's transport plug-in"),
+)
 
 
 def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
@@ -29,13 +34,9 @@ def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> Non
         help="a data directory or a crescando:// URL"
         + ("" if required else " (default: a temporary store in memory)"),
     )
-    for flag, metavar, default, meaning in (
-        ("--tls", "PATH", "certs", "the client's credentials file or its directory"),
-        ("--client", "NAME", "app", "the client name, if --tls is a directory"),
-        ("--transport", "NAME", "tls", "the cluster's transport plug-in"),
-    ):
+    for name, metavar, default, meaning in _URL_OPTIONS:
         group.add_argument(
-            flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})"
+            f"--{name}", metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})"
         )
     group.add_argument(
         "--timeout",
@@ -62,12 +63,18 @@ def open_target(
     Raises
     ------
     SpecError
-        If the store does not exist and `create` is false.
+        If the store does not exist and `create` is false, or if an option for a URL has no URL.
     """
     from crescando.cluster.commands import open_directory
 
     target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S)
     options: dict[str, Any] = {"timeout_s": timeout_s, "atomic_statements": atomic_statements}
+    for name, _, default, _ in _URL_OPTIONS:
+        if "://" not in target and getattr(args, name) != default:
+            # Without its scheme, a cluster's address would become a local directory.
+            raise SpecError(
+                f"--{name} applies only to a cluster; omit it, or pass --db crescando://HOST:PORT"
+            )
     opened: Any
     if "://" in target:
         opened = crescando.connect(

@@ -169,6 +169,39 @@ def test_a_script_for_sqlite_follows_its_affinities(store, tmp_path):
     assert store.sql("SELECT max(x), max(y) FROM v").rows() == [(16777217.0, "AS REAL)")]
 
 
+def test_a_foreign_key_from_sqlite_has_the_type_of_its_parent(store, tmp_path):
+    script = """
+        CREATE TABLE c (a REFERENCES p, b NUMERIC, x, y, z REFERENCES p(id),
+            FOREIGN KEY (b) REFERENCES "P" (id), CONSTRAINT f FOREIGN KEY (x, y) REFERENCES q);
+        CREATE TABLE p (id INTEGER PRIMARY KEY);
+        CREATE TABLE q (s TEXT, n INT, CONSTRAINT k PRIMARY KEY (n, s));
+        INSERT INTO p VALUES (1);
+        INSERT INTO c (b) VALUES (1);
+    """
+    load(store, tmp_path, sqlite_dump(script))
+    kinds = [each.type.value for each in store.table("c").schema.columns]
+    assert kinds == ["int64", "int64", "int64", "string", "int64"]
+    with pytest.raises(errors.ConstraintError):
+        store.sql("INSERT INTO c (a) VALUES (2)")
+
+
+def test_sqlite_takes_strings_for_names_and_names_for_strings(store, tmp_path):
+    script = """CREATE TABLE 'my t' ('it''s' REAL, a TEXT DEFAULT "", b TEXT DEFAULT "x'""y");
+        INSERT INTO "my t" VALUES (0.1, 'DEFAULT "a"', NULL)"""
+    load(store, tmp_path, sqlite_dump(script))
+    store.sql("""INSERT INTO "my t" ("it's") VALUES (2)""")
+    rows = store.sql('SELECT * FROM "my t" ORDER BY 1').rows()
+    assert rows == [(0.1, 'DEFAULT "a"', None), (2.0, "", "x'\"y")]
+
+
+@pytest.mark.parametrize("option", ["--tls", "--client", "--transport"])
+def test_an_address_without_its_scheme_does_not_become_a_directory(tmp_path, capsys, option):
+    target = tmp_path / "db1:7401"
+    assert main(["sql", "--db", str(target), option, "x", "CREATE TABLE t (a INT)"]) == 2
+    assert f"{option} applies only to a cluster" in capsys.readouterr().err
+    assert not target.exists()
+
+
 def test_iterdump_suspends_foreign_keys_and_other_scripts_keep_their_types(store, tmp_path):
     load(store, tmp_path, sqlite_dump(SQLITE).removeprefix("PRAGMA foreign_keys=OFF;"))
     load(store, tmp_path, "BEGIN TRANSACTION; CREATE TABLE t (p INT); INSERT INTO t VALUES (1); COMMIT;")
