@@ -15,7 +15,7 @@ import stat
 import sys
 import uuid
 import zipfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -23,7 +23,6 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -44,11 +43,8 @@ from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _BATCH_BYTES = 4 << 20
-_QUOTED_EVERY = 1000
-"""In CSV, the strings of every such row are quoted.
-
-DuckDB takes quotes for ordinary characters unless it finds one in its sample, the first 20,480 rows.
-"""
+_SAMPLE_ROWS = 20_000
+"""Slightly fewer than the 20,480 rows from which DuckDB detects the format of a file."""
 
 _NO_FORMULA = (
     r"^[\s\xa0]*(?:[-+]*|[=@]|[-+][\d.,'’() \xa0]*\d(?:[eE][-+]?\d+|[.%)])?)[\s\xa0]*$"
@@ -289,35 +285,61 @@ def _write(
             for table in tables:
                 writer.write_table(table.rename_columns(names))
         return
-    delimiter = "," if format == "csv" else "\t"
-    if format != "jsonl":
-        names = first.column_names
-        exact = pa.array([name != plain_name(name) or name[:1].isdigit() for name in names])
-        stream.write((delimiter.join(_csv_strings(pa.array(names), raw, exact).to_pylist()) + "\n").encode())
-    n_rows = 0
-    for table in tables:
-        for batch in table.to_batches(1 + _BATCH_BYTES * len(table) // max(1, table.nbytes)):
-            columns = [x.cast(pa.string()) if x.type == pa.large_string() else x for x in batch.columns]
-            if format == "jsonl":
-                parts = []
-                for index, (name, column) in enumerate(zip(names, columns, strict=True)):
-                    parts += [
-                        f"{',' if index else '{'}{json_string(name)}:",
-                        _json_values(column, kinds[index]).fill_null("null"),
-                    ]
-                lines = concat(*parts, "}")
-            else:
-                numbers, n_rows = n_rows + 1 + np.arange(len(batch)), n_rows + len(batch)
-                is_quoted = pa.array(numbers % _QUOTED_EVERY == 0) if format == "csv" else False
-                fields = map(partial(_csv_fields, raw=raw, always_quoted=is_quoted), columns, kinds)
-                lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
-                if marks_empty:
-                    # Loading skips a row of empty fields.
-                    is_empty = pc.equal(lines, delimiter * (len(names) - 1))
-                    lines = pc.if_else(is_empty, delimiter.join(_null_row(columns)), lines)
-            if len(lines):
-                joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "\n")
-                stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
+    batches = (batch for table in tables for batch in _batches(table))
+    blocks: Iterator[Any]
+    if format == "jsonl":
+        blocks = (_json_lines(columns, names, kinds) for columns in batches)
+    else:
+        delimiter = "," if format == "csv" else "\t"
+        rows = (_csv_lines(columns, kinds, delimiter, raw, marks_empty) for columns in batches)
+        blocks = _with_header(rows, first, delimiter, raw)
+    for lines in blocks:
+        joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "\n")
+        stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
+
+
+def _batches(table: Any) -> Iterator[list[Any]]:
+    """Yield the columns of each batch that has rows."""
+    for batch in table.to_batches(1 + _BATCH_BYTES * len(table) // max(1, table.nbytes)):
+        if len(batch):
+            yield [x.cast(pa.string()) if x.type == pa.large_string() else x for x in batch.columns]
+
+
+def _json_lines(columns: list[Any], names: list[str], kinds: Sequence[DataType]) -> Any:
+    parts: list[Any] = []
+    for index, (name, column, kind) in enumerate(zip(names, columns, kinds, strict=True)):
+        parts += f"{',' if index else '{'}{json_string(name)}:", _json_values(column, kind).fill_null("null")
+    return concat(*parts, "}")
+
+
+def _csv_lines(
+    columns: list[Any], kinds: Sequence[DataType], delimiter: str, raw: bool, marks_empty: bool
+) -> Any:
+    fields = map(partial(_csv_fields, raw=raw), columns, kinds)
+    lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
+    if not marks_empty:
+        return lines
+    is_empty = pc.equal(lines, delimiter * (len(columns) - 1))  # Loading skips such a row.
+    return pc.if_else(is_empty, delimiter.join(_null_row(columns)), lines)
+
+
+def _with_header(blocks: Iterator[Any], table: Any, delimiter: str, raw: bool) -> Iterator[Any]:
+    """Yield the header, then the blocks of lines.
+
+    DuckDB takes quotes for ordinary characters unless its sample has one. If a later row may need the
+    first quote, the first name is quoted instead. Deciding that holds back a bounded number of lines.
+    """
+    names, head, n_rows, n_bytes = table.column_names, [], 0, 0
+    is_quoted = [name != plain_name(name) or name[:1].isdigit() for name in names]
+    has_strings = any(each in (pa.string(), pa.large_string()) for each in table.schema.types)
+    while has_strings and not any(is_quoted) and (lines := next(blocks, None)) is not None:
+        head.append(lines)
+        if pc.any(pc.match_substring(lines[: _SAMPLE_ROWS - n_rows], '"')).as_py():
+            break
+        n_rows, n_bytes = n_rows + len(lines), n_bytes + lines.nbytes
+        is_quoted[0] = n_rows > _SAMPLE_ROWS or n_bytes > _BATCH_BYTES
+    yield pa.array([delimiter.join(_csv_strings(pa.array(names), raw, pa.array(is_quoted)).to_pylist())])
+    yield from chain(head, blocks)
 
 
 def _null_row(columns: list[Any]) -> list[str]:
@@ -337,10 +359,10 @@ def _json_values(array: Any, kind: DataType) -> Any:
     return pc.replace_substring(array, "NaN", '"NaN"') if kind.is_wide_decimal else json_values(array)
 
 
-def _csv_fields(array: Any, kind: DataType, raw: bool, always_quoted: Any) -> Any:
+def _csv_fields(array: Any, kind: DataType, raw: bool) -> Any:
     if array.type != pa.string() or kind.is_wide_decimal:
         return spell(array)
-    return _csv_strings(array, raw or kind is not DataType.STRING, always_quoted)
+    return _csv_strings(array, raw or kind is not DataType.STRING, False)
 
 
 def _csv_strings(strings: Any, raw: bool, always_quoted: Any) -> Any:

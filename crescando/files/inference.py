@@ -140,6 +140,13 @@ class _Profile:
         line, value = self.facts[fact]
         return FileError(f"{shown(value)} {problem}", line, self.name)
 
+    def versions(self) -> list[str]:
+        """Return the facts about trailing zeros that a number would lose, as in 1.10 beside 1.9."""
+        if self.having(("numeral", "exponent")) or "," in self.marks():
+            return []
+        # A program that writes numbers pads all fractions to one length, or none.
+        return self.having(f"padded to {length}" for length in sorted(self.fractions)[1:])
+
     def marks(self) -> dict[str, str]:
         """Return the decimal separators that the values prove, each with the first form that does."""
         marks: dict[str, str] = {}
@@ -331,6 +338,8 @@ class StringInput:
             self._fall_back(profile, "1e5", "may be a code")
         elif self._layout and self._delimiter != ";" and set(forms) <= set(_GROUPED) and not is_decided:
             self._fall_back(profile, forms[0], "may be a code", "--decimal ',' reads it as a number")
+        elif self._layout and not self._options.decimal and (versions := profile.versions()):
+            self._fall_back(profile, versions[0], "may be a version", "--decimal '.' reads it as a number")
         elif "time range" in profile.facts and not profile.having(("offset", "likely offset")):
             self._fall_back(profile, "time range", "may be a range of times instead of having a UTC offset")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
@@ -404,7 +413,7 @@ class StringInput:
             fix = f"specify {_as_string(profile.name)} to keep strings, or --decimal ',' to confirm numbers"
             self._warn(profile.message(grouped[0], f"was read as an integer, but may be a code; {fix}"))
         if self._layout and not self._options.decimal and not profile.having(("numeral", "exponent")):
-            self._check_separators(profile, mark)
+            self._check_lists(profile, mark)
         if is_whole or "inexact" not in facts:
             return ColumnRule(DataType.INT64 if is_whole else DataType.FLOAT64, mark)
         if "exponent" not in facts and profile.whole + profile.scale <= DIGITS_MAX:
@@ -428,8 +437,8 @@ class StringInput:
             raise profile.message("quoted ambiguous", f"{problem}; store it as a number")
         return mark
 
-    def _check_separators(self, profile: _Profile, mark: str) -> None:
-        """Warn about numbers that may be lists or versions."""
+    def _check_lists(self, profile: _Profile, mark: str) -> None:
+        """Warn about numbers that may be lists."""
         fix = f"specify {_as_string(profile.name)} to keep strings, or --decimal {mark!r} to confirm numbers"
         listed = profile.having(_LISTED)
         # Decimal commas are the convention in files with semicolons.
@@ -437,11 +446,6 @@ class StringInput:
             role = "decimal" if mark == "," else "thousands"
             problem = f"was read as a number with a {role} comma, but may be a list"
             self._warn(profile.message(listed[0], f"{problem}; {fix}"))
-        # A program that writes numbers pads all fractions to one length, or none.
-        padded = profile.having(f"padded to {length}" for length in sorted(profile.fractions)[1:])
-        if padded and mark == ".":
-            problem = "was read as a number, but its trailing zero may be significant, as in a version"
-            self._warn(profile.message(padded[0], f"{problem}; {fix}"))
 
     def _guess(self, profile: _Profile, forms: list[str], file_marks: set[str]) -> str:
         """Choose the decimal separator of a column that has only values such as 1.234 or 1,234."""

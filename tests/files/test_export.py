@@ -86,7 +86,7 @@ def test_formulas_are_escaped_in_strings_and_names_only(store, prefix):
 
 def read_by_peers(path):
     """Return the rows that pandas and DuckDB read with default options."""
-    frame = pd.read_csv(path).astype(object)
+    frame = pd.read_csv(path, sep="\t" if path.suffix == ".tsv" else ",").astype(object)
     with duckdb.connect() as connection:
         rows = connection.read_csv(str(path)).fetchall()
     assert list(frame.where(frame.notna(), None).itertuples(index=False, name=None)) == rows
@@ -98,8 +98,7 @@ def test_only_formulas_are_escaped(store, tmp_path, suffix):
     path = tmp_path / f"out.{suffix}"
     table = create(store, {"s": NO_FORMULAS, "n": list(range(len(NO_FORMULAS)))})
     crescando.export_file(store, table.select(order_by=["n"]), path)
-    if suffix == "csv":
-        assert read_by_peers(path) == table.select(order_by=["n"]).rows()
+    assert read_by_peers(path) == table.select(order_by=["n"]).rows()
     assert "'" not in path.read_text()
     assert not crescando.load_file(store, path, "b").warnings
     assert contents(store, "b") == contents(store, "a")
@@ -112,12 +111,18 @@ def test_a_single_column_of_numerals_loads_back_as_strings(store, tmp_path):
     assert contents(store, "b") == contents(store, "a")
 
 
-@pytest.mark.parametrize("late", ["+4930123", "a,b", 'say "hi"', "a\nb"])
-def test_peers_read_a_file_that_needs_its_first_quote_late(store, tmp_path, late):
-    table = create(store, {"n": list(range(21_001)), "s": ["plain"] * 21_000 + [late]})
+@pytest.mark.parametrize("suffix", ["csv", "tsv"])
+@pytest.mark.parametrize(
+    ("early", "late"), [("plain", "+4930123"), (None, "a,\tb"), ("plain", 'say "hi"'), ("plain", "a\nb")]
+)
+def test_peers_read_a_file_that_needs_its_first_quote_late(store, tmp_path, suffix, early, late):
+    path = tmp_path / f"out.{suffix}"
+    table = create(store, {"n": list(range(21_001)), "s": [early] * 21_000 + [late]})
     answer = table.select(order_by=["n"])
-    crescando.export_file(store, answer, tmp_path / "out.csv")
-    assert read_by_peers(tmp_path / "out.csv") == answer.rows()
+    crescando.export_file(store, answer, path)
+    assert read_by_peers(path) == answer.rows()
+    crescando.load_file(store, path, "b")
+    assert contents(store, "b") == contents(store, "a")
 
 
 def test_random_strings_load_back_and_no_formula_is_bare(store, tmp_path):

@@ -21,12 +21,10 @@ def values(files):
     [
         (['"1,2"', '"3,10"', '"3,1"', "5"], [1.2, 3.1, 3.1, 5.0], ",", "list"),
         (['"101,102"', '"103,104,105"', "7"], [101102, 103104105, 7], ".", "list"),
-        (["1.10", "1.1", "2.0"], [1.1, 1.1, 2.0], ".", "version"),
-        (["1.9"] * 40 + ["1.10"], [1.9] * 40 + [1.1], ".", "version"),
     ],
 )
 @pytest.mark.parametrize("delimiter", ",\t")
-def test_possible_lists_and_versions(files, small_blocks, fields, numbers, mark, hint, delimiter):
+def test_possible_lists(files, small_blocks, fields, numbers, mark, hint, delimiter):
     content = column(*(x if delimiter == "," else x.strip('"') for x in fields), delimiter=delimiter)
     (warning,) = files.load(content).warnings
     assert all(part in warning for part in ("column 'v'", hint, "--type v=string", f"--decimal {mark!r}"))
@@ -36,6 +34,16 @@ def test_possible_lists_and_versions(files, small_blocks, fields, numbers, mark,
     files.store.drop_table("t")
     assert not files.load(content, types={"v": "string"}).warnings
     assert values(files) == [field.strip('"') for field in fields]
+
+
+@pytest.mark.parametrize("fields", [["1.10", "1.1", "2.0"], ["1.9"] * 40 + ["1.10"]])
+def test_possible_versions_stay_strings(files, small_blocks, fields):
+    (warning,) = files.load(column(*fields)).warnings
+    assert all(part in warning for part in ("column 'v'", "'1.10' may be a version", "--decimal '.'"))
+    assert values(files) == fields
+    files.store.drop_table("t")
+    assert not files.load(column(*fields), decimal=".").warnings
+    assert values(files) == list(map(float, fields))
 
 
 @pytest.mark.parametrize(
