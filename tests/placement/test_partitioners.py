@@ -78,6 +78,18 @@ def test_alter_table_adopts_a_partitioner_and_returns_to_the_hash(tmp_path):
         assert rows(store)[:500] == expected
 
 
+def test_range_partitioner_reads_its_bounds_as_partition_by_does():
+    placed = """(partitioner = range, partitioner_options = '{"low": "2020-01-01", "high": "2021-01-01"}')"""
+    with crescando.open(storages=2) as store:
+        store.sql("CREATE TABLE a (k date) PARTITION BY RANGE (k) FROM '2020-01-01' TO '2021-01-01'")
+        store.sql(f"CREATE TABLE b (k date PRIMARY KEY) WITH {placed}")
+        store.sql("CREATE TABLE c (k date PRIMARY KEY)")
+        store.sql("INSERT INTO c VALUES ('2020-02-01'), ('2020-11-01')")
+        store.sql(f"ALTER TABLE c SET {placed}")
+        assert len({store.table(name).schema.partition for name in "abc"}) == 1
+        assert store.sql("SELECT count(*) FROM c WHERE k > '2020-10-01'").rows() == [(1,)]
+
+
 @pytest.mark.parametrize("placement", ["", "WITH (placement = reference)", "WITH (partition_key = n)"])
 def test_restore_fills_an_empty_table_with_another_placement(tmp_path, placement):
     with opened() as store:

@@ -26,7 +26,7 @@ from crescando.query.bind.binder import bind
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
-from crescando.query.ddl.placement import with_placement
+from crescando.query.ddl.placement import with_placement, with_stored_bounds
 from crescando.query.describe import describe
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
@@ -156,7 +156,7 @@ def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Cata
         if not unique.name and unique.columns in others:
             constraints = [each for each in constraints if each is not unique]
     schema = structs.replace(schema, constraints=tuple(constraints)).with_domain_rules()
-    return with_fingerprint(prepared_schema(schema))
+    return with_fingerprint(prepared_schema(with_stored_bounds(schema)))
 
 
 def _with_copied(schema: TableSchema, source: TableSchema) -> TableSchema:

@@ -10,7 +10,15 @@ from msgspec.structs import replace
 from crescando.errors import StatementError
 from crescando.query.ddl import changes
 from crescando.registry import plugin
-from crescando.schema import HashPartition, Partition, ReferencePartition, TableSchema, select_partition
+from crescando.schema import (
+    HashPartition,
+    Partition,
+    RangePartition,
+    ReferencePartition,
+    TableSchema,
+    select_partition,
+)
+from crescando.sql.constant import to_stored
 from crescando.sql.tree import Node
 
 
@@ -26,7 +34,21 @@ def with_placement(schema: TableSchema, node: Node) -> TableSchema:
         key = schema.partition_key
     else:
         return schema
-    return replace(schema, partition_key=key, partition=partition).keyed_by(schema.declared_key)
+    placed = replace(schema, partition_key=key, partition=partition).keyed_by(schema.declared_key)
+    return with_stored_bounds(placed)
+
+
+def with_stored_bounds(schema: TableSchema) -> TableSchema:
+    """Return a table whose range bounds have the type of its key, if it has one. JSON has no dates."""
+    partition = schema.partition
+    if not (isinstance(partition, RangePartition) and schema.partition_key):
+        return schema
+    if (kind := schema.column(schema.partition_key).type).is_textual:
+        return schema
+    bounds: list[Any] = [
+        to_stored(x, kind) if isinstance(x, str) else x for x in (partition.low, partition.high)
+    ]
+    return replace(schema, partition=RangePartition(*bounds))
 
 
 def _partition(node: Node) -> Partition:
