@@ -1,5 +1,6 @@
 """``crescando hosts``, and the launcher and the commands in a host's folder."""
 
+import asyncio
 import json
 import os
 import shutil
@@ -18,6 +19,7 @@ from crescando.cli.main import main
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes import discovery
 from crescando.nodes.clusterfile import read_cluster_file
+from crescando.nodes.launch import revocation
 from crescando.nodes.launch.additions import add_storage
 from crescando.nodes.launch.host_folders import write_folder
 from crescando.nodes.launch.launcher import Launcher
@@ -165,6 +167,18 @@ def test_node_that_has_missed_a_revocation_is_reported():
 
     assert warnings({"ab"}, {"ab"}) == []
     assert warnings({"ab"}, set()) == [("revocation_incomplete", "s2")]
+
+
+def test_revocation_names_the_release_of_a_node_that_cannot_be_told(monkeypatch):
+    class OldNode:
+        async def ask(self, _):
+            return NodeStatus("", 1, 0, (), (), b"", (), level=11)
+
+    async def run(work):
+        return await work(OldNode(), None)
+
+    monkeypatch.setattr(revocation, "as_client", lambda _file, _credentials, work: asyncio.run(run(work)))
+    assert revocation.announce(None, None, ["s1"], ("ab",)) == {"s1": "it runs crescando 0.8.0"}
 
 
 def test_old_copy_of_the_directory_is_reported(roster, monkeypatch, capsys):

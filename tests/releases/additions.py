@@ -14,7 +14,7 @@ ADDITIONS = [
     Addition("catalog.SourceFunction.callers", 12, _FOLLOWED),
     Addition("catalog.SourceFunction.oid", 12, _FOLLOWED),
     Addition("catalog.SourceObjects.unset_settings", 12, _FOLLOWED),
-    Addition("protocol.Revoke", 12, "An older node drops the connection, and the command reports its host."),
+    Addition("protocol.Revoke", 12, "The command reports the host of an older node instead of sending it."),
     Addition("query:dict[str,Any]", 12, "It reads the options of a partitioner in SQL, and is never sent."),
 ]
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from crescando.certificates import write_private
+from crescando.levels import release_of
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client
 from crescando.protocol.discovery import Revoke, RosterReply, node_of
@@ -23,6 +24,9 @@ RELOAD_S = 15.0
 """How long a node may take to reload its deny-list, beyond its ``network.refresh_s``."""
 
 POLL_S = 0.25
+
+REVOKE_LEVEL = 12
+"""The first level whose nodes know `Revoke`."""
 
 
 def deny_list(folder: Path) -> Path:
@@ -45,6 +49,11 @@ def announce(
     """Have some nodes deny certificates, and wait until they do; return the others, each with the reason."""
 
     async def tell(rpc: NodeClient, node: str) -> str:
+        status = await rpc.ask(node_of(node))
+        if status is None:
+            return rpc.failure_of(node_of(node))
+        if status.level < REVOKE_LEVEL:
+            return f"it runs crescando {release_of(status.level)}"
         reply = await rpc.request(node_of(node), Revoke(serials))
         if not isinstance(reply, RosterReply):
             return rpc.failure_of(node_of(node))
