@@ -30,7 +30,7 @@ PLACEMENTS = {
     "keyless": "(id INT, day INT, tag TEXT)",
     "partitioned": "(id INT, day INT, tag TEXT) WITH (partition_key = day)",
     "global": "(id INT PRIMARY KEY, day INT, tag TEXT) WITH (partition_key = day)",
-    "reference": "(id INT PRIMARY KEY, day INT, tag TEXT) WITH (partition = 'reference')",
+    "reference": "(id INT PRIMARY KEY, day INT, tag TEXT) WITH (placement = 'reference')",
     "unique": "(id INT UNIQUE, day INT, tag TEXT)",
 }
 PREDICATES = [
