@@ -69,6 +69,7 @@ class Load:
 def test_two_of_six_killed_at_once_are_replaced_under_load() -> None:
     with healing_store(6, 3) as store:
         cluster = store.cluster
+        cluster.set_min_replicas(1)  # The two may share a range, whose writes must continue.
         standbys = {cluster.start_storage(), cluster.start_storage()}
         load = Load(store)
 

@@ -17,7 +17,6 @@ import crescando
 from crescando.certificates import Authority
 from crescando.cli.waits import format_waits
 from crescando.client.locks.table import LockTable
-from crescando.levels import LEVEL
 from tests.scale import quick_cases
 
 psycopg = pytest.importorskip("psycopg")
@@ -195,7 +194,7 @@ def test_a_python_client_blocks_as_pid_0_and_top_names_both(own, site):
         transaction.sql("UPDATE t SET n = 1 WHERE id = 1")
         outcome = own.start(waiter, "UPDATE t\n  SET n = 2")
         wait_until(lambda: own.rows(BLOCKED) == [(waiter.pid, [0])])
-        _, waiting, blocking = (" ".join(x.split()) for x in format_waits(site.store, LEVEL).splitlines())
+        _, waiting, blocking = (" ".join(x.split()) for x in format_waits(site.store).splitlines())
     assert waiting.startswith(f"pid {waiter.pid} of app")
     assert waiting.endswith("a row of t UPDATE t SET n = 2")
     assert blocking == "blocked by batch"
