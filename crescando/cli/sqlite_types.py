@@ -150,7 +150,7 @@ class _Table:
                     )
 
     def follow_parents(self, tables: dict[str, _Table]) -> None:
-        """Give the columns of each foreign key the types of the parent's, if those hold their values."""
+        """Change foreign key columns to the types of the parent's columns, if their values fit."""
         for names, parent_name, parent_names in self._references:
             if (parent := tables.get(parent_name)) is None:
                 continue
