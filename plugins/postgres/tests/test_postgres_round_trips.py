@@ -15,10 +15,14 @@ from crescando_postgres.session import pipelines
 
 import crescando
 from crescando.certificates import Authority
-from crescando.protocol.messages import OutcomesAck, Ping
+from crescando.protocol.discovery import Describe
+from crescando.protocol.messages import OutcomesAck, Ping, Pong
 from crescando.transport.link import SocketChannel
 
 QUIET_S, QUIET_S_MAX = 0.03, 0.5
+BACKGROUND = Describe | OutcomesAck | Ping | Pong
+"""No operation waits for these. Held heartbeats would count as round trips, and keep the gate closed."""
+
 SCHEMA = """
     CREATE TABLE accounts (id int PRIMARY KEY, balance int);
     CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, visits int);
@@ -49,7 +53,7 @@ class Gate:
         self.quiet_s = QUIET_S
 
     def send(self, channel, message):
-        if channel.owner.role != "client" or isinstance(message, OutcomesAck | Ping):
+        if channel.owner.role != "client" or isinstance(message, BACKGROUND):
             self._send(channel, message)
             return
         self._held.append((channel, message))
