@@ -64,7 +64,6 @@ if TYPE_CHECKING:
     from crescando.client.execution.dispatcher import LockSettings
     from crescando.client.execution.handles import (
         ReadHandle,
-        TransactionHandle,
         WriteBatchHandle,
         WriteHandle,
     )
@@ -74,7 +73,7 @@ if TYPE_CHECKING:
     from crescando.client.feeds.subscription import ChangeBatch
     from crescando.client.scalar_functions import ScalarFunction, create_function, drop_function
     from crescando.client.table import Table
-    from crescando.client.write_batch import Transaction, WriteBatch
+    from crescando.client.write_batch import WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
     from crescando.datatypes.intervals import Interval
@@ -136,8 +135,6 @@ __all__ = [
     "Store",
     "Table",
     "TableSchema",
-    "Transaction",
-    "TransactionHandle",
     "Unique",
     "WriteBatch",
     "WriteBatchHandle",
@@ -173,14 +170,14 @@ _EXPORTS = {
     "client.data.inference": "schema_from",
     "client.execution.answer_stream": "AnswerStream",
     "client.execution.dispatcher": "LockSettings",
-    "client.execution.handles": "ReadHandle TransactionHandle WriteBatchHandle WriteHandle",
+    "client.execution.handles": "ReadHandle WriteBatchHandle WriteHandle",
     "client.execution.outcome": "WriteResult",
     "client.execution.sql_types": "SqlHandle SqlResult",
     "client.feeds.feed": "Feed",
     "client.feeds.subscription": "ChangeBatch",
     "client.scalar_functions": "ScalarFunction create_function drop_function",
     "client.table": "Table",
-    "client.write_batch": "Transaction WriteBatch",
+    "client.write_batch": "WriteBatch",
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
     "datatypes.intervals": "Interval",

@@ -616,9 +616,9 @@ class ReturnedLostError(OperationError):
 
 
 class RowsRejectedError(OperationError):
-    """An assignment or constraint failed on some rows. Those are unchanged; the rest were written.
+    """An assignment or constraint failed on some rows. The write had no effect, and ``applied`` is ``"no"``.
 
-    In a serializable transaction, the whole statement has no effect and ``applied`` is ``"no"``.
+    With ``atomic_statements=False``, its other rows may have been written; ``applied`` is then ``"partial"``.
 
     Parameters
     ----------
@@ -632,13 +632,15 @@ class RowsRejectedError(OperationError):
         Why that row was rejected.
     """
 
-    applied: Applied = "partial"
+    applied: Applied = "no"
     sqlstate = "22000"
 
     def __init__(
         self, affected: int, rejected: int, key: tuple[object, ...], cause: str, sqlstate: str | None = None
     ) -> None:
         super().__init__(affected, rejected, key, cause, sqlstate=sqlstate)
+        if affected:
+            self.applied = "partial"
         self.affected = affected
         self.rejected = rejected
         self.key = key

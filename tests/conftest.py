@@ -9,6 +9,8 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from crescando.client.execution import unread
+from crescando.cluster import closing
 from crescando.composition import hosting
 from crescando.durability import journal
 from tests.logs import caplog  # noqa: F401
@@ -46,6 +48,13 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if not item.get_closest_marker("full")]
     if config.pluginmanager.hasplugin("xdist") and len({item.path for item in items}) > 1:
         group_by_file(items)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_unconfigure():
+    """The failed writes that tests have left unread must not change the exit status of the run."""
+    closing._close_all()
+    unread.unraised.clear()
 
 
 def group_by_file(items):

@@ -41,7 +41,7 @@ def _in_peer(link: Any, sql: str) -> list[tuple[Any, ...]]:
 
 
 def _connect_store(url: str, certificate: Path) -> Execute:
-    store = crescando.connect(url, tls=certificate, timeout_s=TIMEOUT_S, atomic_statements=True)
+    store = crescando.connect(url, tls=certificate, timeout_s=TIMEOUT_S)
     return partial(_in_store, store)
 
 
@@ -54,7 +54,7 @@ def crescando_cluster(file: Path) -> Iterator[System]:
     """Start one storage node behind three routers. Statements are atomic, as in the peers."""
     with (
         closing(Cluster(1, 1, is_durable=True)) as cluster,
-        cluster.store.subsession(atomic_statements=True) as session,
+        cluster.store.subsession() as session,
     ):
         session.sql(flights.create_table(file))
         crescando.load_file(cluster.store, file, "flights")

@@ -118,6 +118,7 @@ class ClientDriver:
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self.store_failure: Callable[[], str] = str
         """Returns why the embedded store cannot work, or an empty string."""
+        self.can_speculate = False
         self.is_remote = False
         self.is_guest: Callable[[], bool] = bool
         """See `Backend.is_guest`."""
@@ -125,7 +126,7 @@ class ClientDriver:
         """The `SoleReplica.read` of an embedded store."""
         self.watch_directly: Callable[[Sequence[int]], Callable[[], bool] | None] | None = None
         self.count_directly: Callable[[int], int | None] | None = None
-        self.scan_directly: Callable[[Reads], DirectScan | None] | None = None
+        self.scan_directly: Callable[[Reads, int], DirectScan | None] | None = None
         """Its `SoleReplica.scan`."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
         self.is_partitioned = False
@@ -294,7 +295,7 @@ class ClientDriver:
             return None
         if is_ordered and (self._futures or not self._operations.are_concurrent()):
             return None
-        return self.scan_directly(reads)
+        return self.scan_directly(reads, len(self._operations))
 
     def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
         """Watch tables for changes, if that is possible."""

@@ -38,7 +38,12 @@ BACKLOG_MAX = 1 << 14
 """Queued operations at which `throttle` blocks; enough that the loop never runs dry."""
 
 DEFER_MAX_S = 0.02
-"""Longest wait for the end of a caller's event loop iteration; a notebook cell is one long iteration."""
+"""The wait for the end of a caller's event loop iteration; a notebook cell is one long iteration."""
+
+DEFERRALS_MAX = 4
+"""An iteration that keeps submitting has up to this many such waits. The parts of a divided crowd of tasks
+would go on taking turns, each with a scan of its own.
+"""
 
 LINGER_S, BURST = 0.002, 8
 """Held operations are sent once fewer than `BURST` arrive in `LINGER_S`, or after `DEFER_MAX_S`."""
@@ -108,14 +113,20 @@ class SubmissionQueue:
         self._loop.call_threadsafe(self._drain)
         self._scheduled_at = n_drains
 
-    def _start_timer(self) -> None:
+    def _start_timer(self, n_waits: int = 1) -> None:
         if not self._has_timer:
             self._has_timer = True
-            self._loop.loop.call_later(DEFER_MAX_S, self._on_timer)
+            self._loop.loop.call_later(DEFER_MAX_S, self._on_timer, self._n_added, self._n_drains, n_waits)
 
-    def _on_timer(self) -> None:
+    def _on_timer(self, n_before: int, n_drains: int, n_waits: int) -> None:
         self._has_timer = False
-        self.flush()
+        if self._n_drains != n_drains:  # Its own iteration has ended.
+            if self._caller_loop is not None:
+                self._start_timer()
+        elif n_waits < DEFERRALS_MAX and n_before + BURST <= self._n_added < self._n_taken + self._drain_max:
+            self._start_timer(n_waits + 1)
+        else:
+            self.flush()
 
     def hold(self, batch: TokenBatch) -> bool:
         """Like `add`, expecting more batches; return whether to call `linger`."""

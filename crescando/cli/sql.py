@@ -54,8 +54,9 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         )
         command.add_argument(
             "--atomic-statements",
-            action="store_true",
-            help="a statement that fails on one row changes no other row (recommended)",
+            action=argparse.BooleanOptionalAction,
+            default=True,
+            help="whether a statement that fails on one row changes nothing (default), or skips that row",
         )
         command.add_argument(
             "--continue-on-error",

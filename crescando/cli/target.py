@@ -56,7 +56,7 @@ def is_missing(target: str) -> bool:
 
 @contextmanager
 def open_target(
-    args: argparse.Namespace, *, create: bool, only_reads: bool = False, atomic_statements: bool = False
+    args: argparse.Namespace, *, create: bool, only_reads: bool = False, atomic_statements: bool = True
 ) -> Iterator[crescando.Store[Any]]:
     """Open the store named by ``--db``. A store created here is removed if it ends without tables.
 

@@ -176,14 +176,9 @@ class BatchedWrite:
 class WriteBatch:
     """Writes that execute at one log position, returned by `Session.write_batch`.
 
-    Use it in a ``with`` block. The writes are sent when the block ends, or discarded if it raises. A
-    write batch cannot read; express conditions in the predicates of its writes.
-
-    There is no rollback after sending: a rejected row keeps its values while all other rows are written.
-    Call ``batch.handle.result()`` to detect this. A batch that writes to a table with constraints, or
-    assigns a key column, is all-or-nothing.
-
-    ``Transaction`` is an alias of this class.
+    Use it in a ``with`` or ``async with`` block. If the block raises, the writes are discarded. Otherwise
+    they are sent when it ends, which waits for them and raises their error. A write batch cannot read;
+    express conditions in the predicates of its writes.
     """
 
     def __init__(self, dispatcher: Dispatcher, find: Callable[[str], Table]) -> None:
@@ -231,6 +226,31 @@ class WriteBatch:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._end(error)
+        if error is None:
+            self.handle.result()
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._end(error)
+        if error is None:
+            await self.handle
+
+    def _submit(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
+        """Instead of a block, send some prepared writes without waiting; see `Session.submit_write_batch`."""
+        try:
+            self.extend(operations)
+        except BaseException as error:
+            self._end(error)
+            raise
+        self._end(None)
+        return self.handle
+
+    def _end(self, error: BaseException | None) -> None:
         try:
             if error is None:
                 self._batch.submit()
@@ -241,6 +261,3 @@ class WriteBatch:
 
     def __repr__(self) -> str:
         return f"<write batch {self._batch.number or 'not sent'}>"
-
-
-Transaction = WriteBatch

@@ -10,21 +10,21 @@ import threading
 import time
 from contextlib import ExitStack
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TextIO
 from weakref import WeakKeyDictionary, WeakSet
 
-from crescando.client.execution.unread import POLL_S
+from crescando.client.execution.unread import POLL_S, unraised
 from crescando.client.futures.waiting import block_all
 from crescando.client.futures.workers import join_workers
+from crescando.common.logs import flush_logs, get_logger
 from crescando.common.signals import start_apart
 from crescando.common.threads import in_one_step
-from crescando.session.store import CLOSE_TIMEOUT_S, Store
-
-STALL_S = 3600.0
-"""Pending writes are abandoned if none completes or fails for this long."""
+from crescando.session.store import CLOSE_TIMEOUT_S, STALL_S, Store
 
 CLOSE_S = 0.5
-"""The timeout of the `close` that follows them."""
+"""The timeout of the `close` that follows the pending writes."""
+
+_log = get_logger(__name__)
 
 
 class Claim(NamedTuple):
@@ -98,7 +98,7 @@ def _close(store: Store[Any]) -> None:
     try:
         store._finish_writes(STALL_S)
     finally:
-        store.close(CLOSE_S)
+        store._finish_and_close(CLOSE_S)
         _unused.discard(store)
 
 
@@ -132,6 +132,28 @@ class _ExitHandler:
     def __del__(self) -> None:
         if not sys.is_finalizing() and self.pid == os.getpid():
             _close_all()
+            if unraised:
+                _log.error("the program fails, because a write has failed and its error was never read")
+                flush_logs()
+                sys.stderr = _Unflushable(sys.stderr)
+
+
+class _Unflushable:
+    """A standard stream that makes the interpreter exit with status 120, as after any output that is lost.
+
+    An exit handler has no other way to set the status, except `os._exit`, which would skip the rest of the
+    interpreter's cleanup and lose the buffers of the program's open files.
+    """
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    def flush(self) -> None:
+        self._stream.flush()
+        raise OSError("a write has failed")
 
 
 _handlers = WeakSet[_ExitHandler]()

@@ -138,7 +138,12 @@ class Cluster(Administration):
             undo.callback(self._loop.call, self._stop)
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
             self._sessions = LocalSessions(
-                self._processes, self._assembly, self._loop, self._transport, self._routers
+                self._processes,
+                self._assembly,
+                self._loop,
+                self._transport,
+                self._routers,
+                can_speculate=components.can_speculate,
             )
             # Starts all storage processes and supervisors, including the initial ones.
             self._standbys = Standbys(
@@ -523,7 +528,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     spec: ClusterSpec | None = None,
     seed: int | None = None,
     timeout_s: float = 30.0,
-    atomic_statements: bool = False,
+    atomic_statements: bool = True,
     dialect: str = "crescando",
     reuse: bool | None = None,
     shared: bool = False,
@@ -555,7 +560,8 @@ def open(  # Shadows the built-in, like `gzip.open`.
     timeout_s : float
         Default timeout of the store's calls, in seconds.
     atomic_statements : bool
-        Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
+        Whether a write that fails on one row changes nothing. With False, a write outside a transaction
+        skips the rows on which it fails, unless its table has constraints.
     dialect : {"crescando", "postgres"}
         The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
     reuse : bool, optional

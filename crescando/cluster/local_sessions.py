@@ -30,7 +30,10 @@ class LocalSessions:
         loop: LoopThread,
         transport: Transport,
         routers: RouterGroup,
+        *,
+        can_speculate: bool,
     ) -> None:
+        self._can_speculate = can_speculate
         self._processes, self._assembly, self._routers = processes, assembly, routers
         self._loop, self._transport = loop, transport
         self._backends: dict[ProcessId, LoopBackend] = {}
@@ -52,7 +55,7 @@ class LocalSessions:
         core = self._assembly.client(me, self._loop.call(self._routers.members))
         backend = LoopBackend(core, self._loop, self._transport, partial(self._on_ended, me))
         backend.read_refusal = self._loop.call(partial(self._processes.refusal, ReadRounds))
-        backend.reserves = self._reserves
+        backend.reserves, backend.can_speculate = self._reserves, self._can_speculate
         backend.store_failure, backend.sole_config = self.failure, self._routers.sole_config
         self.allow_direct_reads(backend)
         self._backends[me] = backend

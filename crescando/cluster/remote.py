@@ -210,6 +210,7 @@ class RemoteCluster(Administration):
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
         backend.read_refusal = self._description.read_refusal
+        backend.can_speculate = self.components.can_speculate
         backend.is_remote = not backend.has_replica
         backend.timeout_s, backend.reserves = self._timeout_s, self._reserves
         return backend
@@ -544,7 +545,7 @@ def connect(
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
-    atomic_statements: bool = False,
+    atomic_statements: bool = True,
     dialect: str = "crescando",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster, or to the store that serves a data directory.
@@ -568,7 +569,8 @@ def connect(
         Default timeout of the store's calls, in seconds. Unless it is given, the time during which large
         messages are in transit does not count.
     atomic_statements : bool
-        Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
+        Whether a write that fails on one row changes nothing. With False, a write outside a transaction
+        skips the rows on which it fails, unless its table has constraints.
     dialect : {"crescando", "postgres"}
         The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
 
@@ -659,7 +661,7 @@ async def connect_async(
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
-    atomic_statements: bool = False,
+    atomic_statements: bool = True,
     dialect: str = "crescando",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""

@@ -64,6 +64,11 @@ class Components:
         return self.engine.name == "scan"
 
     @property
+    def can_speculate(self) -> bool:
+        """Whether the engine is known to be a `SpeculatingEngine`, without importing it."""
+        return self.engine.name == "scan"
+
+    @property
     def uses_tcp(self) -> bool:
         """Whether the transport is the built-in one, whose addresses are TCP ports."""
         return self.transport == select("transport", "tls")

@@ -24,6 +24,7 @@ from crescando.composition.naming import ProcessName, identify
 from crescando.composition.readers import DirectTotals, LoggedScan, Readers
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
+from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.engine.parallel import Workers
 from crescando.errors import CrescandoError, DiskError
@@ -290,6 +291,7 @@ class Processes:
             core.deferred.engine_access = replica.lock
             take_work = core.take_work  # Its peers share the loop, so they cannot run during a cycle anyway.
         if isinstance(core, Storage):
+            core.certifier.can_speculate = can_speculate(engine)
             core.staging.removals_refusal = getattr(engine, "removals_refusal", "")
             core.staging.deletion_refusal = getattr(engine, "deletion_refusal", "")
         scheduler = self._loop.scheduler

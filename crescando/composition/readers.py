@@ -224,6 +224,11 @@ class Readers:
         self._n_idle = self._turn = 0
         self._is_stopped = False
 
+    @property
+    def n_waiting(self) -> int:
+        """The direct scans that wait for a thread."""
+        return len(self._waiting)
+
     def is_crowded(self, shape: object) -> bool:
         """Return whether another scan of a shape should take the log."""
         if not self._waiting[executors.TEAM - 1 :]:

@@ -22,6 +22,7 @@ from crescando.common.clock import perf_counter
 from crescando.common.threads import new_mutex
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
 from crescando.engine.base import Engine
+from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.roles.storage.core import Storage
@@ -34,6 +35,9 @@ INLINE_S = 0.02
 
 CYCLES_MAX = 3
 """Scans take the log if more cycles in a row leave operations queued."""
+
+CROWD_S = 1.0
+"""How long a crowd is remembered. Its clients are answered together, so for a moment none is waiting."""
 
 SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
 """A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
@@ -60,6 +64,9 @@ class SoleReplica:
         """Like `_engine`, but also during a cycle."""
         self._position = 0
         self._n_skipped: dict[int, int] = {}
+        self._crowded_until_s = 0.0
+        self._joining: set[int] = set()
+        """The ids of the shapes whose latest program showed that they gain by joining a crowd."""
         self._cycle_s = 0.0
         self._config: object = None
         self._is_sole = self._has_failed = False
@@ -69,6 +76,8 @@ class SoleReplica:
         if self._engine is None:
             return None
         began_s = perf_counter()
+        if began_s < self._crowded_until_s and id(shape) in self._joining:
+            return None
         with self.lock:
             rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
             if rows is None:
@@ -77,11 +86,16 @@ class SoleReplica:
             self._totals.lookup_s += perf_counter() - began_s
             return self._position, rows
 
-    def scan(self, reads: Reads) -> ReplicaScan | None:
-        """Start reads of one state; see `Backend.scan_now`."""
-        if self._readers.is_crowded(reads[0][0]):
+    def scan(self, reads: Reads, n_logged: int) -> ReplicaScan | None:
+        """Start reads of one state, while other operations are in the log; see `Backend.scan_now`."""
+        now_s, shape = perf_counter(), reads[0][0]
+        if n_logged + self._readers.n_waiting + len(self._postponed or ()) > executors.CROWD_OF_TABLE:
+            if now_s >= self._crowded_until_s:
+                self._joining = set()
+            self._crowded_until_s = now_s + CROWD_S
+        if (now_s < self._crowded_until_s and id(shape) in self._joining) or self._readers.is_crowded(shape):
             return None
-        scan = ReplicaScan(reads=reads, totals=self._totals, began_s=perf_counter())
+        scan = ReplicaScan(reads=reads, totals=self._totals, began_s=now_s)
         with self.lock:
             if self._engine is None:
                 if self._postponed is None:
@@ -117,6 +131,12 @@ class SoleReplica:
             scan.fulfil([outcome_of(shape, rows, scan.position)])
         elif (executions := engine.begin_reads(scan.reads)) is not None:
             scan.executions = executions
+            if (
+                scan.began_s < self._crowded_until_s
+                and is_plain
+                and executors.joins_crowd(executions[0].prepared)
+            ):
+                self._joining.add(id(shape))
         else:
             scan.fulfil(None)
 

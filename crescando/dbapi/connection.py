@@ -50,8 +50,8 @@ def connect(
     timeout_s : float, optional
         Seconds to wait for each statement and commit. Defaults to the store's timeout.
     atomic_statements : bool, optional
-        Whether a statement that fails changes nothing even with `autocommit`. It applies to this connection
-        only, and defaults to the setting of a store that is passed in, otherwise to False.
+        With False and `autocommit`, a statement skips the rows on which it fails, and writes the others. It
+        applies to this connection only, and defaults to the setting of a store that is passed in, or True.
     dialect : {"crescando", "postgres"}, optional
         The SQL dialect. It applies to this connection only, and defaults to that of a store that is passed
         in, otherwise to ``"crescando"``. PostgreSQL's takes ``?`` or ``$1``, but not ``:name``.
@@ -114,7 +114,9 @@ class Connection:
         self.store = store
         self.dialect = dialect or store.dialect
         self.timeout_s = timeout_s
-        self._is_atomic = atomic_statements
+        self._session = store
+        if atomic_statements is not None and atomic_statements != store.atomic_statements:
+            self._session = store.subsession(atomic_statements=atomic_statements, dialect=self.dialect)
         self._shared = shared
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
@@ -218,6 +220,8 @@ class Connection:
             self.rollback()
         finally:
             self._is_closed = True
+            if self._session is not self.store:
+                self._session.close()
             if self._shared is not None and self._finalizer.detach():
                 self._shared.release()
 
@@ -252,7 +256,7 @@ class Connection:
         if control.verb == "rollback":
             return self.rollback()
         if control.verb != "begin":
-            if self._target() is self.store:
+            if self._target() is self._session:
                 raise ProgrammingError(f"{control.verb.upper()} needs a transaction; run BEGIN first")
             return self._execute(sql, parameters)
         if self.in_transaction:
@@ -261,7 +265,7 @@ class Connection:
         return None
 
     def _begin(self, mode: Mode) -> None:
-        self._transaction = self.store.begin(
+        self._transaction = self._session.begin(
             timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
         )
 
@@ -277,7 +281,7 @@ class Connection:
 
     def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
         executor = (target or self._target())._executors.of(self.dialect)
-        return executor.run(sql, parameters, self.timeout_s, self._is_atomic, may_stream=True)
+        return executor.run(sql, parameters, self.timeout_s, may_stream=True)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
@@ -296,13 +300,13 @@ class Connection:
 
         if self.in_transaction:
             return run_each(target)
-        return self.store.run_transaction(run_each, timeout_s=self.timeout_s)
+        return self._session.run_transaction(run_each, timeout_s=self.timeout_s)
 
     def _target(self) -> Any:
         """Return the transaction for the next statement, or the session if it commits by itself."""
         if self._transaction is None and not self._autocommit:
             self._begin(self._mode)
-        return self.store if self._transaction is None else self._transaction
+        return self._session if self._transaction is None else self._transaction
 
 
 def _is_write(sql: str, dialect: str) -> bool:

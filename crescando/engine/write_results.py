@@ -29,6 +29,8 @@ class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     key: tuple[Scalar, ...]
     cause: str
+    row: tuple[Scalar, ...] = ()
+    """The row's values before the write, in the `atomic_writes.checked_columns`."""
 
 
 class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):

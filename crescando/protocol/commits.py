@@ -40,6 +40,9 @@ class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
 
     Only a commit that `is_mirror` can write to followed tables. The checks of one that `avoids_fence` prove
     that it writes none of the `Fence.rows`, and it repeats its writes in the `Fence.forks`.
+
+    One that `is_speculative` has no checks, and one entry in `ranges` for all its writes. It takes effect
+    unless one of them rejects a row.
     """
 
     expected: int
@@ -47,6 +50,7 @@ class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
     locks: tuple[HeldLock, ...] = ()
     is_mirror: bool = False
     avoids_fence: bool = False
+    is_speculative: bool = False
 
 
 encode_certificate = msgspec.msgpack.Encoder().encode

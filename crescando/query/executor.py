@@ -338,19 +338,15 @@ class Executor:
         text: str,
         params: Params,
         timeout_s: float | None,
-        is_atomic: bool | None = None,
         *,
         may_stream: bool = False,
         may_write: bool = True,
     ) -> Any:
-        """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting.
-
-        See `StatementRun` for the other options.
-        """
+        """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
         params = _copied(params)
         if (control := parse_control(text)) is not None:
             return self.run_control(control, params, timeout_s) if may_write else refuse_non_query()
-        run = self.new_run(timeout_s, is_atomic)
+        run = self.new_run(timeout_s)
         run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
@@ -382,11 +378,11 @@ class Executor:
 
     # The steps of a statement, from which another dialect composes its own methods.
 
-    def new_run(self, timeout_s: float | None, is_atomic: bool | None) -> StatementRun:
-        """Begin a blocking statement."""
+    def new_run(self, timeout_s: float | None, *, is_atomic: bool = False) -> StatementRun:
+        """Begin a blocking statement. If it `is_atomic`, the session's setting does not matter."""
         run = StatementRun(self.dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
-        if is_atomic is not None and run.dispatcher.home is run.dispatcher:
-            run.is_atomic = is_atomic
+        if is_atomic and run.dispatcher.home is run.dispatcher:
+            run.is_atomic = True
         return run
 
     def perform(self, run: StatementRun, text: Source, params: Params) -> Any:
@@ -1072,6 +1068,8 @@ class Executor:
         try:
             pending[future] = run
             handle = dispatcher.track(StatementHandle(run, future))
+            if pool is self._queue and dispatcher.home is dispatcher:  # A commit raises those of its own.
+                dispatcher.unread.watch(future)
             pool.submit(future, carried(work if commits else partial(action, run)))
         except BaseException:
             future.cancel()  # Later statements must not wait for one that no worker has received.

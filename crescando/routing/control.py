@@ -481,10 +481,24 @@ class CommitVote(NamedTuple):
     digests: tuple[tuple[KeyRange, int], ...] | None
 
 
+class RunVote(msgspec.Struct, frozen=True, array_like=True):
+    """A trial of the speculative commits at `positions` in some `ranges`; see `roles.storage.speculation`.
+
+    The vote on a position in `dependent` counts only if all earlier `positions` commit. A vote without
+    positions reports that its sender is still working toward such commits.
+    """
+
+    ranges: tuple[KeyRange, ...] = ()
+    positions: tuple[int, ...] = ()
+    rejected: tuple[int, ...] = ()
+    dependent: tuple[int, ...] = ()
+
+
 class Votes(msgspec.Struct, frozen=True, array_like=True, tag="votes"):
     """A storage process's votes on commits. They leave the Config unchanged."""
 
     votes: tuple[CommitVote, ...]
+    run: RunVote | None = None
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True, tag="follow"):

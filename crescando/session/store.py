@@ -43,7 +43,7 @@ from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
 from crescando.common.threads import Future, Mutex, cannot_wait, new_mutex
 from crescando.engine.statement.partitioner import with_fingerprint
-from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
+from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
@@ -78,7 +78,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 10.0
-"""Default time for which `close` waits for operations in flight."""
+"""The time for which `close` waits for reads in flight."""
+
+STALL_S = 3600.0
+"""Pending writes are abandoned if none completes or fails for this long."""
 
 
 def checked_atomic(atomic_statements: object) -> bool:
@@ -130,7 +133,7 @@ class Session:
         name: str = "default",
         timeout_s: float = TIMEOUT_S_DEFAULT,
         *,
-        atomic_statements: bool = False,
+        atomic_statements: bool = True,
         dialect: str = NATIVE,
         read_only: bool = False,
     ) -> None:
@@ -179,7 +182,7 @@ class Session:
         read_only : bool
             Whether writes, loads and DDL raise `ReadOnlyError`. Subsessions of such a session inherit this.
         atomic_statements : bool
-            Whether a SQL statement that fails changes nothing.
+            Whether a write that fails changes nothing; see `crescando.open`.
         dialect : {"crescando", "postgres"}, optional
             Its SQL dialect. Defaults to this session's.
         sequential : bool
@@ -415,7 +418,7 @@ class Session:
 
     @property
     def atomic_statements(self) -> bool:
-        """Whether a SQL statement that fails changes nothing, even outside a transaction."""
+        """Whether a write that fails changes nothing, even outside a transaction."""
         return self._dispatcher.atomic_statements
 
     @property
@@ -781,13 +784,8 @@ class Session:
         """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
 
         The writes execute in order at one log position, so no read sees some of them without the others. If
-        the block raises an exception or a statement is invalid, nothing is written.
-
-        A write batch does not roll back. If a row is rejected, for example by a duplicate key or an overflow,
-        all other rows are still written. For all-or-nothing writes, or writes that depend on reads, use
-        `run_transaction`.
-
-        ``transaction`` is an alias of this method.
+        the block raises an exception or a write fails, nothing is written. Leaving the block waits for the
+        writes, and raises their error. For writes that depend on reads, use `run_transaction`.
 
         Examples
         --------
@@ -809,21 +807,14 @@ class Session:
         return WriteBatch(self._dispatcher, self.table)
 
     def submit_write_batch(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
-        """Submit prepared writes as one write batch and return its handle; see `write_batch`.
-
-        ``transact`` is an alias of this method.
+        """Submit prepared writes as one write batch, and return its handle at once; see `write_batch`.
 
         Parameters
         ----------
         operations : sequence of BoundOperation
             Results of ``prepared.bind(params)``, on any tables.
         """
-        with self.write_batch() as batch:
-            batch.extend(operations)
-        return batch.handle
-
-    transaction = write_batch
-    transact = submit_write_batch
+        return self.write_batch()._submit(operations)
 
     # Atomic loads.
     def begin_load(
@@ -1117,22 +1108,55 @@ class Session:
 
     # Closing.
     @ends_work
-    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
-        """Reject new work, wait up to `timeout_s` seconds for operations in flight, and disconnect.
+    def close(self, timeout_s: float | None = None) -> None:
+        """Wait for the submitted writes, reject new work, and disconnect.
 
         Closing again, or in a forked child process, has no effect.
+
+        Parameters
+        ----------
+        timeout_s : float, optional
+            Seconds after which the operations in flight are abandoned. By default, it waits as long as writes
+            complete, and ten seconds for reads.
+
+        Raises
+        ------
+        CrescandoError
+            The error of the first failed write whose result was never read, also in a subsession. The session
+            is closed nevertheless.
         """
+        if cannot_wait():
+            start_apart(partial(self._finish_and_close, timeout_s))
+        elif not self._dispatcher.is_forked:
+            self._finish_and_close(timeout_s)
+            if (error := self._take_unread_error()) is not None:
+                raise error
+
+    def _finish_and_close(self, timeout_s: float | None) -> None:
         seconds = checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
 
         def close() -> None:
             block_all(cleanups.copy(), seconds)
             self._close(time.monotonic() + seconds)
 
-        if cannot_wait():
-            start_apart(close)
-        elif not self._dispatcher.is_forked:
+        try:
+            if timeout_s is None:
+                self._finish_writes(STALL_S)
+        finally:
             run_procedure(close, must_finish=True)
             flush_logs()
+
+    def _take_unread_error(self) -> Exception | None:
+        return self._dispatcher.unread.take_error()
+
+    def _leave(self, error: BaseException | None) -> None:
+        """Close at the end of a block. An error of the block takes precedence over those of its writes."""
+        if error is None:
+            self.close()
+            return
+        with suppress(CrescandoError):
+            # The user who interrupts a program does not want to wait for all its writes.
+            self.close() if isinstance(error, Exception) else self.close(CLOSE_TIMEOUT_S)
 
     def _close(self, end_s: float) -> None:
         if self._dispatcher.is_forked:
@@ -1194,7 +1218,7 @@ class Session:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        self._leave(error)
 
     async def __aenter__(self) -> Self:
         return self
@@ -1202,7 +1226,7 @@ class Session:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await in_thread(self.close)
+        await in_thread(partial(self._leave, error))
 
     def __repr__(self) -> str:
         state = "closed" if self.is_closed else f"{self.in_flight()} in flight"
@@ -1223,12 +1247,20 @@ class _Subsession(Session):
         self._parent, self._visible = parent, parent._visible
 
     @ends_work
-    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
+    def close(self, timeout_s: float | None = None) -> None:
         """Roll back and reject new work. Outside an event loop, first wait for queued statements."""
         if _get_running_loop() is None:
             super().close(timeout_s)
         else:
             self._close(time.monotonic())
+
+    def _finish_writes(self, stall_s: float) -> None:
+        """Wait only until they are sent. The parent session reports their errors."""
+        if not self._dispatcher.is_closed:
+            self._send_queued()
+
+    def _take_unread_error(self) -> None:
+        return None
 
     def _close(self, end_s: float) -> None:
         from crescando.client.execution.temporary import drop_temporary
@@ -1264,7 +1296,7 @@ class Store[C](Session):
         description: str,
         serve: Callable[[str, Path | str | None], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
-        atomic_statements: bool = False,
+        atomic_statements: bool = True,
         dialect: str = NATIVE,
         read_only: bool = False,
     ) -> None:
@@ -1320,7 +1352,7 @@ class Store[C](Session):
         timeout_s : float, optional
             The default timeout of a new session. Defaults to the store's.
         atomic_statements : bool, optional
-            Whether a SQL statement that fails changes nothing. Defaults to the store's setting.
+            Whether a write that fails changes nothing. Defaults to the store's setting.
         dialect : {"crescando", "postgres"}, optional
             Its SQL dialect. Defaults to the store's.
 
@@ -1410,8 +1442,8 @@ class Store[C](Session):
             raise SpecError("a read-only store cannot serve; open the directory read-only in each process")
         return self._serve(address, tls)
 
-    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
-        """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
+    def close(self, timeout_s: float | None = None) -> None:
+        """Close all sessions as `Session.close` does, and release the store's resources."""
         super().close(timeout_s)
 
     def _close(self, end_s: float) -> None:
@@ -1437,6 +1469,8 @@ class Store[C](Session):
         self._dispatcher.backend.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.end_backoff()
         self._dispatcher.unread.close()
+        for session in sessions:
+            self._dispatcher.unread.adopt(session._dispatcher.unread)
         self._shutdown(max(0.0, end_s - time.monotonic()))
 
     def __repr__(self) -> str:

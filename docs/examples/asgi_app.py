@@ -9,7 +9,7 @@ import crescando
 
 @asynccontextmanager
 async def lifespan(app):
-    async with crescando.open("data", shared=True, atomic_statements=True) as store:
+    async with crescando.open("data", shared=True) as store:
         await store.sql_nowait("CREATE TABLE IF NOT EXISTS visits (page TEXT)")
         yield {"store": store}
 

@@ -3,7 +3,7 @@ from flask import Flask
 import crescando
 
 app = Flask(__name__)
-store = crescando.open("data", shared=True, atomic_statements=True)
+store = crescando.open("data", shared=True)
 store.sql("CREATE TABLE IF NOT EXISTS visits (page TEXT)")
 
 

@@ -8,7 +8,7 @@ import crescando
 
 @pytest.fixture
 def store():
-    with crescando.open(atomic_statements=True) as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE invoices (due DATE)")
         yield store
 

@@ -57,7 +57,7 @@ class EngineBackend:
         Each owns two arcs.
     """
 
-    is_partitioned = False
+    is_partitioned = can_speculate = False
 
     def __init__(self, n_engines: int = 2) -> None:
         n_arcs = 2 * n_engines

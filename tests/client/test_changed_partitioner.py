@@ -63,7 +63,7 @@ def test_only_the_stored_keys_decide(store, keys, number):
 
 
 def in_batch(store):
-    with store.transaction() as batch:
+    with store.write_batch() as batch:
         batch.table("t").delete("id = 2")
         batch.table("t").upsert(rows([1]))
     batch.handle.result()

@@ -79,7 +79,7 @@ def test_rows_are_stored_at_their_positions(store, monkeypatch):
     table = filled(store, plugin(Stripes, width=5))
     assert load(store, table, rows(range(100, 150))).inserted == 50
     assert load(store, table, rows([*range(140, 200), 199]), write="upsert").inserted == 50
-    with store.transaction() as transaction:
+    with store.write_batch() as transaction:
         transaction.table(table.name).upsert(rows([7, 200]))
     transaction.handle.result()
 

@@ -143,7 +143,7 @@ def test_a_completed_write_releases_its_rows(monkeypatch):
 
         monkeypatch.setattr(backend, "submit_batch", record)
         handle = table.insert({"id": np.arange(100)})
-        with store.transaction() as transaction:
+        with store.write_batch() as transaction:
             step = transaction.table("t").insert({"id": np.arange(100, 300)})
         assert (handle.result().affected, step.result().affected) == (100, 200)
         monkeypatch.undo()

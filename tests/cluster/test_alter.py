@@ -92,7 +92,7 @@ def test_stale_statements_follow_swapped_names(table, other, stale):
     swap(table, "a", "b")
     update((1,)).result()
     swap(table, "a", "b")
-    with other.transaction() as block:
+    with other.write_batch() as block:
         block.table(table.name).insert({"k": 3, "a": 30, "b": 300})
         block.table(table.name).delete("k = 2")
     block.handle.result()

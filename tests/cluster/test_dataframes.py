@@ -137,7 +137,7 @@ def random_table(rng, n):
 
 def write(store, name, rows, way, **options):
     if way == "transaction":
-        with store.transaction() as block:
+        with store.write_batch() as block:
             block.table(name).insert(rows, **options)
         block.handle.result()
     elif way == "load":

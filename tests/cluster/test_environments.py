@@ -15,7 +15,7 @@ def test_blocking_calls_work_inside_a_running_event_loop():
         with crescando.open() as store:
             table = store.create_table("t", like={"id": [1]}, primary_key="id")
             table.insert({"id": 1}).stable()
-            with store.transaction() as block:
+            with store.write_batch() as block:
                 block.table("t").insert({"id": 2})
             block.handle.result()
             assert not store.cluster.status().changes

@@ -91,7 +91,7 @@ def test_mirrors_equal_the_table(layout, key):
         predicates += [f"n = {n} AND id > 3" for n in range(3)] + ["n > 2", "n > 3"]
         mirrors = [Mirror(table, where, keep=keep) for where in predicates for keep in ("latest", "all")]
         for _ in range(scaled(2, 15)):
-            with store.transaction() as batch:
+            with store.write_batch() as batch:
                 for _ in range(3):
                     write(rng, batch.table("t"))
             for handle in [write(rng, table) for _ in range(20)]:

@@ -44,7 +44,7 @@ def store(shared):
 
 def increment(session):
     """Add 1 to every n at one position, so that they are equal in every state."""
-    with session.transaction() as batch:
+    with session.write_batch() as batch:
         for name in "ab":
             batch.table(name).update(None, "n = n + 1")
     batch.handle.result()
@@ -355,7 +355,7 @@ def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
             for statement in ("BEGIN", "INSERT INTO t VALUES (2)", "COMMIT", "INSERT INTO t VALUES (3)"):
                 store.sql_nowait(statement)
             is_ending.set()
-            with other.transaction() as batch:
+            with other.write_batch() as batch:
                 batch.table("t").insert({"id": 4})
             other.sql_nowait("INSERT INTO t VALUES (5)")
             other.create_table_nowait("u", like={"id": [1]}, primary_key="id")

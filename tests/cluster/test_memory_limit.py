@@ -61,7 +61,7 @@ def test_only_growing_writes_are_refused_and_none_reappears(tmp_path):
         table = create(store)
         n = fill(table)
         assert 0.7 * LIMIT < 1000 * n < LIMIT
-        with store.transaction() as block:
+        with store.write_batch() as block:
             block.table("t").delete("k = 1")
             block.table("t").insert(rows(n, 1))
         refused = [block.handle, table.insert(rows(n, 1)), table.upsert(rows(n, 1))]

@@ -24,7 +24,7 @@ def logged(caplog):
 
 
 def in_transaction(store):
-    with store.transaction() as block:
+    with store.write_batch() as block:
         block.table("t").insert(ROW)
     return block.handle
 
@@ -91,7 +91,7 @@ def test_refused_write_is_logged_by_error_class(store, caplog):
 
 def test_success_and_abandoned_transaction_are_not_logged(store, caplog):
     def abandon():
-        with store.transaction() as block:
+        with store.write_batch() as block:
             block.table("t").insert(ROW)
             raise KeyError
 
@@ -103,7 +103,7 @@ def test_success_and_abandoned_transaction_are_not_logged(store, caplog):
 
 
 def test_finished_transaction_is_freed(store):
-    with store.transaction() as block:
+    with store.write_batch() as block:
         block.table("t").upsert(ROW)
     block.handle.result()
     draft = weakref.ref(block._batch)

@@ -60,7 +60,7 @@ def write(store):
 
     load.commit([first, stage(store, load, 1, [("zoe", 6)])])
     kinds.insert(ROWS["kinds"][2:]).result()
-    with store.transaction() as block:
+    with store.write_batch() as block:
         block.table("accounts").update("k = 'ann'", "n = n - 30")
         block.table("accounts").update("upper(k) LIKE 'B%'", "n = n + 30")
         block.table("events").insert({"k": [1, 2]})

@@ -86,7 +86,7 @@ def test_backup_under_writes_is_at_one_position(tmp_path):
             store.create_table(name, like=rows, primary_key="k").insert(rows).result()
         running = pool.submit(crescando.backup, store, tmp_path)
         while not running.done():
-            with store.transaction() as block:
+            with store.write_batch() as block:
                 for name in "ab":
                     block.table(name).update(None, "n = n + 1")
             positions.append(block.handle.result()[0].position)

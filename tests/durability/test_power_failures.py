@@ -96,7 +96,7 @@ class Workload:
         self.store.sql(f"UPDATE t SET n = k % 5, price = price + 1 WHERE {self._some()}")
 
     def replace_strings(self):
-        with self.store.transaction() as block:
+        with self.store.write_batch() as block:
             for _ in range(3):
                 block.table("t").update(None, "code = code || 'x'")
         block.handle.result()

@@ -144,7 +144,7 @@ def take_step(store, rng, step, nodes, *, moves):
     keys = range(100 * step, 100 * step + rng.choice((1, 20)))
     match rng.randrange(8):
         case 0:
-            with store.transaction() as block:
+            with store.write_batch() as block:
                 block.table("t").update(None, "n = n + 1")
                 block.table("t").delete(f"k % 7 = {step % 7}")
             block.handle.stable()

@@ -67,7 +67,7 @@ def work(store, folder, rng, *, moves):
         while time.monotonic() < deadline:
             handles = {}
             for write in (rng.getrandbits(60) for _ in range(8)):
-                with store.transaction() as block:
+                with store.write_batch() as block:
                     block.table("events").insert([(write + n, write) for n in range(3)])
                     block.table("counters").update(None, "n = n + 1")
                 handles[write] = block.handle

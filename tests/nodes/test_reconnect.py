@@ -189,7 +189,7 @@ def test_handles_never_reach_another_table_that_reuses_an_id(tmp_path):
             assert mine.select().rows() == []
         await_disconnection(store)
         held = [mine.insert([(2, 2)]), mine.delete(None), mine.prepare_select()(), *update.many([(3,)] * 40)]
-        held.append(store.transact([kept.prepare_delete(None).bind(), bound]))
+        held.append(store.submit_write_batch([kept.prepare_delete(None).bind(), bound]))
         begun = store.begin_load_nowait("mine", job="held")
 
         with crescando.open() as server:

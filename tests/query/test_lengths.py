@@ -49,7 +49,7 @@ def load(store, value):
 
 
 def batch(store, value):
-    with store.transaction() as block:
+    with store.write_batch() as block:
         block.table("t").update("k = 1", "a = ''")
         block.table("t").update("k = 1", f"a = a || '{value[:2]}'")
         block.table("t").update("k = 1", f"a = a || '{value[2:]}'")

@@ -6,6 +6,7 @@ The failures of `test_schema.py` report the names to use. Both lists are emptied
 from tests.releases.compatibility import Addition
 
 _FOLLOWED = "A follower stores it in the catalog as a named field, which an older server ignores."
+_SPECULATIVE = "Only a client of level 12 sends speculative commits, and older processes ignore the field."
 
 ADDITIONS = [
     Addition("catalog.Caveats.collations", 12, _FOLLOWED),
@@ -14,6 +15,9 @@ ADDITIONS = [
     Addition("catalog.SourceFunction.callers", 12, _FOLLOWED),
     Addition("catalog.SourceFunction.oid", 12, _FOLLOWED),
     Addition("catalog.SourceObjects.unset_settings", 12, _FOLLOWED),
+    Addition("engine.Rejection.row", 12, _SPECULATIVE),
+    Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
+    Addition("routing.Votes.run", 12, _SPECULATIVE),
     Addition("protocol.Revoke", 12, "The command reports the host of an older node instead of sending it."),
     Addition("query:dict[str,Any]", 12, "It reads the options of a partitioner in SQL, and is never sent."),
 ]

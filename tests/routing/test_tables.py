@@ -205,7 +205,7 @@ def test_transactions_need_the_same_writable_nodes(store):
     tables = [create(store, name) for name in ("a12", "b12", "c23")]
 
     def write(key, *names):
-        with store.transaction() as transaction:
+        with store.write_batch() as transaction:
             handles = [transaction.table(name).insert({"id": [key]}) for name in names]
         return [handle.result().affected for handle in handles]
 

@@ -72,6 +72,9 @@ class Backend(Protocol):
     is_partitioned: bool
     """Whether a read of a whole table recently needed several storage processes. It only guides plans."""
 
+    can_speculate: bool
+    """Whether the cluster's engine is a `SpeculatingEngine`."""
+
     placements: PlacementWatch
 
     locks: LockTable

@@ -27,6 +27,8 @@ from itertools import repeat
 from typing import Any, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from msgspec.structs import replace
+
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.batches import BatchSource, combine_writes
 from crescando.client.execution.batches import Catalog as Catalog
@@ -99,8 +101,17 @@ class LeaseRenewals:
 class WriteOrder(Protocol):
     """Runs the writes that may have to observe rules; see `atomic.order`."""
 
+    is_atomic: bool
+    """The session's `Dispatcher.atomic_statements`."""
+
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write in the session's order."""
+
+    def needs_planning(self, request: Request) -> bool:
+        """Return whether an atomic write to a table without rules must be passed to `submit`."""
+
+    def depends_on_parameters(self, request: Request) -> bool:
+        """Return whether that can differ between updates or deletes of one shape."""
 
     def may_return_much(self, request: Request) -> bool:
         """Return whether a write with RETURNING may return several stored rows."""
@@ -207,7 +218,7 @@ class Dispatcher:
     """Whether it is a `TransactionDispatcher`, whose module a simple statement does not import."""
 
     atomic_statements = False
-    """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
+    """On `home`, whether a write that fails must change nothing. A transaction ensures that by itself."""
 
     is_read_only = False
     """Whether this is the `home` of a session that refuses all changes."""
@@ -408,9 +419,18 @@ class Dispatcher:
     def _send_all(
         self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
     ) -> Sequence[OperationFuture]:
-        distinct = [requests[0]] if isinstance(requests, RequestBatch) else requests
+        distinct = requests
+        if isinstance(requests, RequestBatch):
+            is_write = self.atomic_statements and requests.shape.kind is not _READ
+            distinct = (
+                requests if is_write and self.order.depends_on_parameters(requests[0]) else requests[:1]
+            )
+        elif requests and requests[0].shape.columns and self._is_atomic_on(requests[0].schema):
+            # The parts of one large insert, which must succeed or fail together.
+            whole = replace(combine_writes(requests), is_atomic=True)
+            return (self.send_one(whole, BatchSource(sources), inputs),)
         if any(map(_has_rules, distinct, repeat(self), repeat(len(requests) > PIPELINED_MAX))):
-            return self._send_with_rules(requests, sources, inputs)
+            return list(map(self.send_one, requests, sources, inputs))
         if not self.reuse.is_on:
             requests = without_reuse(requests)
         operations: list[OperationFuture] = []
@@ -429,14 +449,8 @@ class Dispatcher:
             operations += sent
         return operations
 
-    def _send_with_rules(
-        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
-    ) -> Sequence[OperationFuture]:
-        schema = requests[0].schema
-        if requests[0].shape.columns and schema is not None and schema.is_constrained:
-            # The parts of one large insert, which must succeed or fail together.
-            return (self.send_one(combine_writes(requests), BatchSource(sources), inputs),)
-        return list(map(self.send_one, requests, sources, inputs))
+    def _is_atomic_on(self, table: TableSchema | None) -> bool:
+        return self.atomic_statements or (table is not None and table.is_constrained)
 
     def resend(self, request: Request, pending: Pending) -> None:
         """Pass one operation to the backend, or to `order` if it may have to observe rules."""
@@ -598,7 +612,7 @@ def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = Fa
         return False
     if (
         schema.has_rules
-        or request.is_atomic
+        or ((request.is_atomic or dispatcher.atomic_statements) and dispatcher.order.needs_planning(request))
         or (request.shape.assignments and _has_checked_strings(request.shape))
         or (request.shape.returning and dispatcher.order.may_return_much(request))
     ):

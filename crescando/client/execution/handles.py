@@ -16,7 +16,7 @@ import msgspec
 
 from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
-from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.execution.outcome import WriteResult, rejection_error, summarise
 from crescando.client.execution.unread import describe_failure
 from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Promise
@@ -32,7 +32,6 @@ from crescando.client.futures.waiting import (
 from crescando.common.arguments import former_arguments
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.common.threads import Future
-from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Returned
 from crescando.errors import (
     DeadlineError,
@@ -315,7 +314,7 @@ class _WriteHandleBase(_Handle[T]):
         raise NotImplementedError
 
     def _mark_read(self) -> None:
-        """Record that the caller has seen the outcome, so that a failure is not logged."""
+        """Record that the caller has seen the outcome, so that a failure is not reported again."""
         raise NotImplementedError
 
     def _steps(self) -> Steps[T]:
@@ -389,7 +388,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
     _operations: Sequence[OperationFuture]
 
     def __post_init__(self) -> None:
-        self._dispatcher.unread.held[id(self)] = (self._schema.name, self._operations)
+        self._dispatcher.unread.held[id(self)] = (self._schema, self._operations)
         self._watcher = _Unread(self._dispatcher, id(self))
 
     def _mark_read(self) -> None:
@@ -398,7 +397,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
 
     def __repr__(self) -> str:
         # A notebook displays a cell's last handle and keeps it alive.
-        state = (describe_failure(self._operations) or "done") if self.done() else "in flight"
+        state = (describe_failure((self._schema, self._operations)) or "done") if self.done() else "in flight"
         return f"<WriteHandle of {self._name()}, {state}>"
 
     @staticmethod
@@ -504,12 +503,13 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
         check : bool
-            Whether rejected rows raise an error. If False, they are only reported in the result.
+            If False, the rows that ``atomic_statements=False`` has skipped are reported in the result
+            instead of raising an error.
 
         Raises
         ------
         RowsRejectedError
-            If `check` is true and some rows were rejected. All other rows were written.
+            If a row was rejected. Nothing was written, unless the session has ``atomic_statements=False``.
         DeadlineError
             If the timeout expires. The operation continues, and the wait can be repeated.
         OperationError
@@ -531,18 +531,12 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
 
     def _checked(self, result: WriteResult, check: bool) -> WriteResult:
         if check and result.rejected:
-            rejection = result.rejection
-            key, cause = ((), "") if rejection is None else (rejection.key, rejection.cause)
-            shape = getattr(self._operations[0], "shape", None)
-            raise rows_rejected(self._schema, shape, result.affected, result.rejected, key, cause)
+            raise rejection_error(self._schema, getattr(self._operations[0], "shape", None), result)
         return result
 
 
 class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
-    """A submitted write batch, from `WriteBatch.handle`. Call `result` or await the handle.
-
-    ``TransactionHandle`` is an alias of this class.
-    """
+    """A submitted write batch, from `WriteBatch.handle`. Call `result` or await the handle."""
 
     __slots__ = ("_dispatcher", "_operation", "_writes")
 
@@ -591,12 +585,14 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
         check : bool
-            Whether rejected rows raise an error. If False, they are only reported in the result.
+            If False, the rows that ``atomic_statements=False`` has skipped are reported in the result
+            instead of raising an error.
 
         Raises
         ------
         RowsRejectedError
-            If `check` is true, for the first write with rejected rows. All other rows were written.
+            For the first write with a rejected row. Nothing was written, unless the session has
+            ``atomic_statements=False``.
         DeadlineError
             If the timeout expires. The operation continues, and the wait can be repeated.
         OperationError
@@ -613,9 +609,6 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
 
     def _checked(self, results: tuple[WriteResult, ...], check: bool) -> tuple[WriteResult, ...]:
         return tuple(each._checked(result, check) for each, result in zip(self._writes, results, strict=True))
-
-
-TransactionHandle = WriteBatchHandle
 
 
 def _all_parts[V](parts: Iterable[Steps[V]]) -> Steps[list[V]]:

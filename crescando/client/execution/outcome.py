@@ -13,9 +13,10 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.statement.shape import Column, Returned
+from crescando.engine.statement.row_errors import rows_rejected
+from crescando.engine.statement.shape import Column, Returned, Shape
 from crescando.engine.write_results import Count, Rejection
-from crescando.errors import ReturnedLostError
+from crescando.errors import ReturnedLostError, RowsRejectedError
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.requests import RETURNED_BYTES_MAX, WriteOutcome
 from crescando.schema import TableSchema
@@ -99,6 +100,13 @@ def summarise(
         positions=positions,
         returned=_returned(positions[-1], counts, returning) if returning else None,
     )
+
+
+def rejection_error(schema: TableSchema, shape: Shape | None, result: WriteResult) -> RowsRejectedError:
+    """Return the error of a write that has rejected rows."""
+    rejection = result.rejection
+    key, cause = ((), "") if rejection is None else (rejection.key, rejection.cause)
+    return rows_rejected(schema, shape, result.affected, result.rejected, key, cause)
 
 
 def _returned(position: int, counts: Sequence[Count], returning: Sequence[Returned]) -> Answer:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
@@ -101,13 +101,30 @@ class Waker(msgspec.Struct, gc=False, eq=False):
     waiter: asyncio.Future[bool]
 
     def __call__(self, _: object) -> None:
-        self.waits.wake((self.waiter,))
+        if (gathered := _running.gathered) is None:
+            self.waits.wake((self.waiter,))
+        else:
+            gathered.append(self)
 
     @staticmethod
-    def call_all(wakers: Iterable[Waker]) -> None:
-        """Call many wakers, with one `wake` for each consecutive group on the same event loop."""
-        for waits, group in groupby(wakers, _WAITS):
-            waits.wake(map(_WAITER, group))
+    def call_all(wakers: list[Waker], callbacks: Sequence[Callable[[], None]]) -> None:
+        """Run callbacks, and then wake their tasks together with those of some wakers.
+
+        Tasks that resumed apart would send their next operations apart, which would then not share a scan.
+        """
+        if (gathered := _running.gathered) is not None:
+            gathered += wakers
+            for callback in callbacks:
+                callback()
+            return
+        try:
+            _running.gathered = wakers
+            for callback in callbacks:
+                callback()
+        finally:
+            _running.gathered = None
+            for waits, group in groupby(wakers, _WAITS):
+                waits.wake(map(_WAITER, group))
 
 
 _WAITS, _WAITER = attrgetter("waits"), attrgetter("waiter")
@@ -118,6 +135,8 @@ class _Running(threading.local):
 
     loop: asyncio.AbstractEventLoop | None = None
     waits: LoopWaits
+    gathered: list[Waker] | None = None
+    """The wakers that the running `Waker.call_all` will call."""
 
 
 _running = _Running()

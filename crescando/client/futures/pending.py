@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from crescando.client.futures.eventloop import Waker
@@ -120,7 +120,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     def notify_all(pendings: Sequence[Pending]) -> None:
         """Like `notify` for many operations, waking their asyncio tasks together."""
         wakers: list[Waker] = []
-        others: list[Pending] = []
+        others: list[Callable[[], None]] = []
         with CALLBACK_LOCK:
             for pending in pendings:
                 first = pending._first
@@ -130,11 +130,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                     pending._first = None
                     wakers.append(first)
                 else:
-                    others.append(pending)
-        if wakers:
-            Waker.call_all(wakers)
-        for pending in others:
-            pending.notify()
+                    others.append(pending.notify)
+        Waker.call_all(wakers, others)
 
     def _notify_stable(self, stable: Promise[None]) -> None:
         with _STABLE_LOCK:

@@ -5,6 +5,8 @@ Reads collect the rows that no write matches directly. The other rows are *dirty
 into *row images* (working copies), replays reads and writes on these in log order (`write.replay`), and
 stores the final versions.
 
+If the batch has atomic writes, `write.rehearsal` first finds those that fail, and the replay leaves them out.
+
 No stored row changes until the scan and the replay are complete. A write that matches many rows stops the
 scan, and runs outside a cycle; see `write.splitting`.
 
@@ -19,7 +21,7 @@ from functools import partial
 import numpy as np
 
 from crescando.engine.base import Cancelled
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import RowFrame, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.string_work import chunks
@@ -35,16 +37,18 @@ from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pacing import BlockQueue, first_block_rows
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.scan.read.families import Families
+from crescando.engine.scan.read.families import Collectors, Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
+from crescando.engine.scan.write.rehearsal import rehearse
 from crescando.engine.scan.write.replay import WriteReplay, updated_columns
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.scan.write.writer import RowWriter, WriteTally
+from crescando.engine.statement.shape import ATOMIC
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
@@ -92,6 +96,7 @@ class Cycle:
         self._ranges = ranges
         self._evaluator = evaluator
         self._writes = [group for group in groups if not group.plan.is_read]
+        self._n_operations = n_operations
         self._tally = WriteTally(n_operations, ranges)
         updated = updated_columns(self._writes)
         uncertain = [i for i, group in enumerate(groups) if group.plan.tested & updated] if updated else ()
@@ -101,7 +106,7 @@ class Cycle:
         }
         self._slots = KeySlots(table, tuple(self._inserts.values())) if self._inserts else None
         self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
-        """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
+        """The row image of each distinct inserted key (`KeySlots`); -1 unless a stored row has that key."""
         # The index of a range of strings sorts their dictionary, which claims its memory.
         self._matcher = call_with(
             GUARD, self._guard(None), BatchMatcher, table, groups, n_operations, evaluator, sample
@@ -129,12 +134,19 @@ class Cycle:
         """After the scan, the estimated memory of what the reads have collected."""
         return sum(map(held_bytes, self._collectors.all()))
 
-    def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
+    def scan(
+        self,
+        block_rows: int | None,
+        workers: Workers,
+        cancelled: Cancelled | None = None,
+        *,
+        stops_at_large: bool = True,
+    ) -> None:
         """Match all rows, in parallel tasks if there is enough work, or raise `LargeWritesFound`."""
         divided = self._divide(block_rows or self._block_rows(), workers)
         tasks = self._make_tasks(n_tasks := len(divided))
         for task in tasks:
-            task.stops_at_large, task.n_tasks = True, n_tasks
+            task.stops_at_large, task.n_tasks = stops_at_large, n_tasks
         n_first = first_block_rows(self._groups, self._table)
         queues = [blocks if n_first is None else BlockQueue(blocks, n_first) for blocks in divided]
         self._run_tasks(list(zip(tasks, queues, strict=True)), workers, cancelled)
@@ -250,6 +262,12 @@ class Cycle:
         for group in self._writes:
             builder.add_writes(group, self._tally)
 
+    def try_writes(self) -> WriteTally:
+        """Like `finish`, but leave the table unchanged, and return the rows that the writes reject."""
+        if (self._dirty_rows.n_rows or self._inserts) and not self._is_append_only():
+            self._replay(None)
+        return self._tally
+
     def report_in_steps(
         self, builder: ResultBuilder, workers: Workers, cancelled: Cancelled
     ) -> Iterator[None]:
@@ -285,27 +303,64 @@ class Cycle:
             self._table.add_rows(rows.range_index, rows.values, rows.position)
 
     def _replay(self, recorder: ChangeRecorder | None) -> RowImages:
-        images = self._make_images()
-        writer = RowWriter(self._table, images, self._tally, self._evaluator, recorder)
-        for rows in self._inserts.values():
-            bad = rows.error.nonzero()[0]
-            keys = [rows.values[key].take(bad) for key in self._table.declared_ids]
-            order = rows.group.order[rows.operation[bad]]
-            self._tally.rejected(order, rows.range_index[bad], keys, rows.error[bad])
+        """Replay the batch, and return its final row images."""
+        is_atomic, is_failing = self._atomic_writes(), None
+        if is_atomic is not None:
+            is_failing = np.zeros_like(is_atomic)
+            images = self._rehearse(is_atomic, is_failing)
+            if images is not None and recorder is None and len(self._writes) == len(self._groups):
+                return images
+        images, writer, replay = self._begin_replay(self._collectors, recorder, is_failing)
+        self._tally = writer.tally
+        replay.run(0, self._n_operations)
+        return images
+
+    def _atomic_writes(self) -> Mask | None:
+        """Return by batch index which operations are atomic writes, or None if there are none."""
+        is_atomic = np.zeros(self._n_operations, np.bool_)
+        for group in self._writes:
+            is_atomic[group.order] = group.members.step == ATOMIC
+        return is_atomic if is_atomic.any() else None
+
+    def _rehearse(self, is_atomic: Mask, is_failing: Mask) -> RowImages | None:
+        """Mark the failing writes. If one pass has replayed all, keep its tally and return its images."""
+        images, writer, replay = self._begin_replay(None, None, is_failing)
+
+        def run_pass(start: int, stop: int) -> Mask:
+            self._tally = writer.tally = self._initial_tally()
+            replay.run(start, stop)
+            return writer.tally.rejecting()
+
+        return images if rehearse(run_pass, images, is_atomic, is_failing) else None
+
+    def _begin_replay(
+        self, collectors: Collectors | None, recorder: ChangeRecorder | None, is_failing: Mask | None
+    ) -> tuple[RowImages, RowWriter, WriteReplay]:
+        images, slot_images = self._make_images()
+        writer = RowWriter(self._table, images, self._initial_tally(), self._evaluator, recorder, is_failing)
         replay = WriteReplay(
             self._table,
             images,
             self._groups,
             self._inserts,
-            self._slot_images,
+            slot_images,
             self._rematch,
             self._matches,
-            self._collectors,
+            collectors,
             writer,
             self._evaluator,
         )
-        replay.run(self._matches.counts())
-        return images
+        return images, writer, replay
+
+    def _initial_tally(self) -> WriteTally:
+        """Return a tally of the inserted rows that are invalid whatever the table holds."""
+        tally = WriteTally(self._n_operations, self._ranges)
+        for rows in self._inserts.values():
+            bad = rows.error.nonzero()[0]
+            keys = [rows.values[key].take(bad) for key in self._table.declared_ids]
+            order = rows.group.order[rows.operation[bad]]
+            tally.rejected(order, rows.range_index[bad], keys, rows.error[bad])
+        return tally
 
     def _rematch(
         self, images: RowImages, rows: I64, indices: list[int], start: int, stop: int
@@ -318,16 +373,18 @@ class Cycle:
                 found = found if seen is None else found.pick(seen)
             yield from self._matcher.by_group(found)
 
-    def _make_images(self) -> RowImages:
+    def _make_images(self) -> tuple[RowImages, I64]:
+        """Return the row images before the batch, and the image of each inserted key."""
         if self._slots is None:
-            return RowImages(self._table, self._dirty_rows, 0)
-        unmatched = (self._slot_images < 0).nonzero()[0]
+            return RowImages(self._table, self._dirty_rows, 0), _NONE
+        slot_images = self._slot_images.copy()
+        unmatched = (slot_images < 0).nonzero()[0]
         images = RowImages(self._table, self._dirty_rows, len(unmatched))
         new = images.n_stored + np.arange(len(unmatched))
-        self._slot_images[unmatched] = new
-        images.is_insert_target[self._slot_images] = True
+        slot_images[unmatched] = new
+        images.is_insert_target[slot_images] = True
         images.range_index[new] = self._slots.range_index[unmatched]
         images.position[new] = self._slots.position[unmatched]
         for key_id, key in zip(self._table.key_ids, self._slots.keys, strict=True):
             images.store(key_id, new, key.take(unmatched))
-        return images
+        return images, slot_images

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from crescando._moved import OldEngineMethods
 from crescando.common.segment_format import Layout
 from crescando.engine import kernels
+from crescando.engine.atomic_writes import Trial, as_executed, rejections_of
 from crescando.engine.base import (
     Cancelled,
     EncodedChunk,
@@ -96,6 +97,7 @@ from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_
 from crescando.engine.statement.relations import JoinRefusedError
 from crescando.engine.statement.row_errors import JOINS_OVERLOADED
 from crescando.engine.statement.shape import (
+    ATOMIC,
     Column,
     CopyShape,
     JoinShape,
@@ -185,6 +187,9 @@ class ScanEngine(OldEngineMethods):
 
     has_branches = True
     """Whether it is a `PreparingEngine`."""
+
+    decides_writes = True
+    """Whether it is a `SpeculatingEngine`."""
 
     supports_global_keys = True
     """Whether its loads accept the partition ``REMOVALS``, and its change events have global keys."""
@@ -790,10 +795,7 @@ class ScanEngine(OldEngineMethods):
         results: list[Results] = []
         are_single = {*map(type, operations)} == {Operation}
         are_single = are_single and {MergeShape, CopyShape}.isdisjoint(map(type, map(_SHAPE, operations)))
-        if self._versions.current or self._versions.stamps:
-            self._versions.before_executing(operations)
-        if self._programs.states.current or self._programs.states.retired:
-            self._programs.states.before_executing(operations)
+        self._before_executing(operations)
         if self._to_compact:
             self._compact_table(self._to_compact.pop())
         slices: Iterable[tuple[Any, _LoadOutcomes]] = (
@@ -805,6 +807,13 @@ class ScanEngine(OldEngineMethods):
                 continue
             results += self._execute_logged(plain, load_outcomes, cancelled, defers=defers)
         return results
+
+    def _before_executing(self, operations: Sequence[Entry]) -> None:
+        """Give the pins and programs that read the live tables their own state, before those are written."""
+        if self._versions.current or self._versions.stamps:
+            self._versions.before_executing(operations)
+        if self._programs.states.current or self._programs.states.retired:
+            self._programs.states.before_executing(operations)
 
     def limit_memory(self, n_bytes: int) -> None:
         """Limit the memory that one program can hold; 0 changes nothing."""
@@ -851,8 +860,9 @@ class ScanEngine(OldEngineMethods):
         n_dirty = self._counters["dirty_rows"]
         builder = self._execute_slice(rest, load_outcomes, cancelled)
         n_dirty = self._counters["dirty_rows"] - n_dirty
-        generations.log(entries, long_shapes, early, builder.transactions.refused, n_dirty, self._run_cycles)
-        return builder.results(self._executed)
+        results, refused = builder.results(self._executed), builder.transactions.refused
+        generations.log(as_executed(entries, results), long_shapes, early, refused, n_dirty, self._run_cycles)
+        return results
 
     def _run_cycles(self, run: CycleRun, builder: ResultBuilder) -> Iterator[bool]:
         """Execute reads on a snapshot; see `generations.Runner`."""
@@ -1029,6 +1039,52 @@ class ScanEngine(OldEngineMethods):
         self, operations: Sequence[DataEntry], builder: ResultBuilder, cancelled: Cancelled | None
     ) -> int:
         """Run one cycle per table; return the number of operations."""
+        work, n_operations = self._by_table(operations, builder)
+        for table, groups in work:
+            self._execute_on(table, groups, n_operations, builder, cancelled)
+        return n_operations
+
+    def try_writes(self, writes: Sequence[Operation]) -> Trial:
+        """See `SpeculatingEngine.try_writes`. A large write is tried only if it is at the first position."""
+        from crescando.engine.scan.write.trials import without_large
+
+        self._before_executing(writes)
+        try:
+            return self._try(writes, stops_at_large=writes[0].position < writes[-1].position)
+        except LargeWritesFound as found:
+            return self.try_writes(without_large(writes, found.indices.item(0)))
+
+    def _try(self, writes: Sequence[Operation], *, stops_at_large: bool) -> Trial:
+        from crescando.engine.scan.cycle import Cycle
+        from crescando.engine.scan.write.trials import try_large_write
+
+        builder, evaluator = ResultBuilder(map(_SENDER, writes)), self._evaluator
+        work, n_operations = self._by_table(writes, builder)
+        with np.errstate(all="ignore"):
+            for table, groups in work if self._ranges else ():
+                table.compact()
+                sample, reservation = self._sample(table), self._generations.pool.reservation()
+                cycle = Cycle(table, groups, self._ranges, n_operations, evaluator, sample, reservation)
+                try:
+                    cycle.scan(
+                        self._block_rows, self._workers, stops_at_large=stops_at_large or not writes[1:]
+                    )
+                    tally = cycle.try_writes()
+                except LargeWritesFound:
+                    if stops_at_large:
+                        raise
+                    tally = try_large_write(table, groups[0], n_operations, evaluator, sample)
+                self._counters["rows_scanned"] += cycle.n_scanned
+                for group in groups:
+                    builder.add_writes(group, tally)
+                if any(group.plan.shape.may_grow for group in groups):
+                    table.n_changed += cycle.n_dirty + 1  # The strings of a failing write stay unused.
+        return Trial(writes[-1].position, self._ranges, rejections_of(builder.results(self._executed)))
+
+    def _by_table(
+        self, operations: Sequence[DataEntry], builder: ResultBuilder
+    ) -> tuple[list[tuple[ScanTable, list[ShapeGroup]]], int]:
+        """Return the groups of valid operations of each table, and the number of all operations."""
         by_table: dict[int, list[tuple[Shape, OperationArrays]]] = {}
         n_operations = 0
         for shape, members in by_shape(operations):
@@ -1047,12 +1103,9 @@ class ScanEngine(OldEngineMethods):
                     builder.fail_all(members, "schema", f"table {table_id} does not exist")
                 continue
             work.append((table, self._group(table, batches, builder)))
-        refused = builder.transactions.refused
-        for table, groups in work:
-            kept = _without_refused(groups, refused) if refused else groups
-            if kept:
-                self._execute_on(table, kept, n_operations, builder, cancelled)
-        return n_operations
+        if refused := builder.transactions.refused:
+            work = [(table, _without_refused(groups, refused)) for table, groups in work]
+        return [(table, groups) for table, groups in work if groups], n_operations
 
     def _compact_table(self, table_id: int) -> None:
         """Compact a table after a change of key ranges, since no operation may come to trigger that."""
@@ -1264,8 +1317,14 @@ class ScanEngine(OldEngineMethods):
     ) -> int:
         """Apply a large write, from its branch if it has one; return about how many rows it changes."""
         from crescando.engine.scan.write.blocks import BlockWriter, WriteReport
+        from crescando.engine.scan.write.trials import try_large_write
         from crescando.engine.scan.write.writer import WriteTally
 
+        if group.members.step.item(0) == ATOMIC:
+            tried = try_large_write(table, group, n_operations, self._evaluator, self._sample(table))
+            if tried.rejecting().any():
+                builder.add_writes(group, tried)
+                return 0
         tally = WriteTally(n_operations, self._ranges)
         report = WriteReport(table, group, tally, recorder)
         if branch is not None:

@@ -58,10 +58,13 @@ SCANNING_WRITES_MIN, JOINING_SHARE_MAX = 2, 1 / 64
 """Reads join the cycle of so many writes, if an equality of theirs leaves at most this share of the rows."""
 
 WORTH_THE_LOG = 64
-"""Reads that could skip the log take it only if more of their shape are waiting."""
+"""Reads that could skip the log take it if more of their shape are waiting."""
+
+CROWD_WORK = 500_000
+"""In a crowd of any shapes, a read takes the log if its program needs more work than this."""
 
 TEAM, TEAM_WORK, TEAM_BYTES_MAX = 4, 3_000_000, 16 << 20
-"""So do this many joins of this much work, to form a team, unless their own groups need more memory."""
+"""This many joins of this much work take the log to form a team, unless their groups need more memory."""
 
 _REPAYMENT = 16
 """After a loss, programs do this many times the lost work before a cycle is tried again."""
@@ -221,6 +224,12 @@ def takes_log(prepared: PreparedShape, n_waiting: int) -> bool:
     if prepared.is_join and prepared.work > TEAM_WORK and prepared.facts.peak_bytes < TEAM_BYTES_MAX:
         return n_waiting >= TEAM
     return n_waiting > WORTH_THE_LOG and (prepared.n_apart <= 0 or not prepared.program_s)
+
+
+def joins_crowd(prepared: PreparedShape) -> bool:
+    """Return whether a read should take the log while more than `CROWD_OF_TABLE` are in progress."""
+    is_apart = prepared.is_join or (prepared.n_apart > 0 and bool(prepared.program_s))
+    return prepared.work > CROWD_WORK and prepared.reusing_share <= REUSING_SHARE_MIN and not is_apart
 
 
 def record_cycle(members: Sequence[tuple[PreparedShape | None, int]], seconds: float) -> None:

@@ -534,6 +534,10 @@ def column_of(kind: DataType, values: Sequence[Any]) -> Column:
     )
 
 
+ATOMIC = -2
+"""The `Operation.step` of a single write that changes all its rows or none; see `engine.atomic_writes`."""
+
+
 class Operation(msgspec.Struct, frozen=True, gc=False):
     """A delivered operation, ready to execute.
 
@@ -551,7 +555,7 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     scope : Scope
         The key ranges for which this process reports results.
     step : int
-        Index within a write batch, whose writes are consecutive; -1 outside a write batch.
+        Index within a write batch, whose writes are consecutive; negative outside a write batch.
     """
 
     position: int

@@ -78,11 +78,17 @@ def bytes_of_all(parameters: Iterable[object]) -> int:
     return sum(map(bytes_of, parameters))
 
 
+def size_of(request: Request) -> int:
+    """Estimate the encoded size of the parameters of all writes of a request."""
+    return bytes_of_all(chain(request.parameters, *(step.parameters for step in request.steps)))
+
+
 def checked_size(request: Request, bytes_max: int) -> Request:
     """Return the request, or raise `StatementError` if its parameters exceed `bytes_max`."""
-    n_bytes = bytes_of_all(chain(request.parameters, *(step.parameters for step in request.steps)))
-    if n_bytes > bytes_max:
-        if request.steps:
+    if (n_bytes := size_of(request)) > bytes_max:
+        if request.steps and request.is_atomic and request.shape.columns:
+            what, fix = "the rows", "write fewer at a time, or use begin_load()"
+        elif request.steps:
             what, fix = (
                 "the write batch",
                 "write fewer rows per write batch, or split large values across rows",

@@ -170,7 +170,7 @@ class StatementHandle(_Handle[Any]):
 
     def __del__(self) -> None:
         if not self._is_read and not self._dispatcher.is_forked:
-            self._future.add_done_callback(_log_failure)
+            self._dispatcher.unread.discard_statement(self._future)
 
     @property
     def n_created_rows(self) -> int | None:
@@ -180,12 +180,17 @@ class StatementHandle(_Handle[Any]):
     @ends_work
     def cancel(self) -> None:
         """Cancel the statement, unless it has completed or its write has been sent."""
+        self._unwatch()
         self._run.cancel()
         self._future.cancel()
 
     def _abandon(self) -> None:
+        self._unwatch()
         self._run.abandon()
         self._future.cancel()
+
+    def _unwatch(self) -> None:
+        self._dispatcher.unread.statements.pop(self._future, None)
 
     def done(self) -> bool:
         future = self._future
@@ -199,6 +204,7 @@ class StatementHandle(_Handle[Any]):
     def _steps(self) -> Steps[Any]:
         yield self._future
         self._is_read = True
+        self._unwatch()
         if self._future.cancelled():
             raise ReadCancelledError(_CANCELLED)
         last = self._future.result()
@@ -229,10 +235,11 @@ class CommitHandle(_Handle[Any]):
         self._dispatcher, self._transaction, self._on_end = dispatcher, transaction, on_end
         self._commit_steps, self._is_read = steps, False
         self.promise: Promise[None] = Promise()
+        dispatcher.unread.watch(self.promise)
 
     def __del__(self) -> None:
         if hasattr(self, "promise") and not self._is_read and not self._dispatcher.is_forked:
-            self.promise.add_done_callback(_log_failure)
+            self._dispatcher.unread.discard_statement(self.promise)
 
     def advance(self) -> Waitable | None:
         """Run the steps up to the next wait, and return what that is for; None at the end."""
@@ -256,7 +263,12 @@ class CommitHandle(_Handle[Any]):
     @ends_work
     def cancel(self) -> None:
         """Cancel the commit, unless it has been sent."""
+        self._dispatcher.unread.statements.pop(self.promise, None)
         self._transaction.cancel()
+
+    def _mark_read(self) -> None:
+        self._is_read = True
+        self._dispatcher.unread.statements.pop(self.promise, None)
 
     def _abandon(self) -> None:
         self.cancel()
@@ -270,24 +282,13 @@ class CommitHandle(_Handle[Any]):
     def _peek(self) -> Any:
         if not self.promise._is_done or self.promise._error is not None:
             return PENDING
-        self._is_read = True
+        self._mark_read()
         return None
 
     def _steps(self) -> Steps[None]:
         yield self.promise
-        self._is_read = True
+        self._mark_read()
         self.promise.result()
 
     def _name(self) -> str:
         return "the statement"
-
-
-def _log_failure(future: Future[Any] | Promise[None]) -> None:
-    error = None if isinstance(future, Future) and future.cancelled() else future.exception()
-    if error is not None and not isinstance(error, ReadCancelledError):
-        # Messages may quote row values, so only the class is logged.
-        _log.warning(
-            "an SQL statement failed and its result was never read: %s; "
-            "call result() on its handle, or await it, to handle the error",
-            type(error).__name__,
-        )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import count, groupby
 from typing import Any, NamedTuple, TypeVar
@@ -16,8 +15,9 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
-from crescando.client.execution.handles import WriteHandle, _Handle
+from crescando.client.execution.handles import PENDING, WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
 from crescando.errors import (
@@ -32,6 +32,7 @@ from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.execute.plans import PlanContext
+from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError, refuse_non_query
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
@@ -39,7 +40,7 @@ from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
-from crescando.sql.clock import Clock, carried
+from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
@@ -53,6 +54,7 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 T = TypeVar("T")
 
 _TEMPORARY = re.compile(r"\b(?:temp|temporary|pg_temp)\b")
+_TRANSLATED = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "select ", "insert ", "update ", "delete ")
 _COMMANDS = frozenset(
     ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "start")
 )
@@ -62,6 +64,8 @@ def command_of(text: str) -> Control | SetClock | str | None:
     """Return a parsed command, or a setting for the store; None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
+    if text.startswith(_TRANSLATED):
+        return None
     first = next(scan(text, POSTGRES), None)
     if first is None or first.kind != "word":
         return None
@@ -128,7 +132,6 @@ class PostgresExecutor:
         text: str,
         params: Params,
         timeout_s: float | None,
-        is_atomic: bool | None = None,
         *,
         may_stream: bool = False,
         may_write: bool = True,
@@ -176,35 +179,49 @@ class PostgresExecutor:
     def _submit(self, text: str, parameters: Parameters, planned_for: PlannedFor | None) -> Any:
         executor, dispatcher = self._executor, self._executor.dispatcher
 
-        def complete(run: StatementRun, catalog: Catalog) -> Any:
-            return self._perform(run, text, parameters, verified(catalog, planned_for))
-
-        def start(run: StatementRun, catalog: Catalog) -> Any:
-            bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
-            run.planned_for, run.text = bound.translated.used, text
-            return run.track(follow(bound, executor.start(run, bound.source, bound.values)))
-
-        def enqueue(work: Callable[[StatementRun, Catalog], Any]) -> StatementHandle:
-            return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(work, run)))
-
-        def follow(bound: _Bound, started: Any) -> Any:
-            if not isinstance(started, _Handle):
-                return presented(started, bound.translated)
-            handle = _TranslatedHandle(
-                dispatcher, started, bound.translated, carried(partial(enqueue, complete))
-            )
-            return handle.driven() if bound.translated.is_write else handle
-
         if dispatcher.home is not dispatcher:
-            return enqueue(complete)
+            return self._enqueue(dispatcher, text, parameters, planned_for)
         if executor.is_idle and len(text) <= CACHED_LENGTH_MAX:
-            # Only a worker can wait for the current catalog, which decides whether an error stands.
-            with suppress(StatementError):
+            try:
                 bound = self._dialect.bind(text, parameters, verified(dispatcher.catalog(), planned_for))
                 started = executor.submit(bound.source, bound.values, bound.translated.used, or_enqueue=False)
                 if started is not None:
-                    return follow(bound, started)
-        return enqueue(start)
+                    return self._follow(bound, started, dispatcher, text, parameters, planned_for)
+            except StatementError:
+                pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
+        start = partial(self._start, text, parameters, planned_for)
+        return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(start, run)))
+
+    def _enqueue(
+        self, dispatcher: Dispatcher, text: str, parameters: Parameters, planned_for: PlannedFor | None
+    ) -> StatementHandle:
+        """Queue a statement, which the worker then completes."""
+
+        def complete(run: StatementRun, catalog: Catalog) -> Any:
+            return self._perform(run, text, parameters, verified(catalog, planned_for))
+
+        return self._executor.enqueue(dispatcher, lambda run: self._translating(run, partial(complete, run)))
+
+    def _start(
+        self,
+        text: str,
+        parameters: Parameters,
+        planned_for: PlannedFor | None,
+        run: StatementRun,
+        catalog: Catalog,
+    ) -> Any:
+        bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
+        run.planned_for, run.text = bound.translated.used, text
+        started = self._executor.start(run, bound.source, bound.values)
+        return run.track(self._follow(bound, started, run.dispatcher, text, parameters, planned_for))
+
+    def _follow(self, bound: _Bound, started: Any, dispatcher: Dispatcher, *statement: Any) -> Any:
+        """Return the result or the handle of a statement; `statement` has the arguments of `_enqueue`."""
+        if not isinstance(started, _Handle):
+            return presented(started, bound.translated)
+        restart = partial(CLOCK.get().run, self._enqueue, dispatcher, *statement)
+        handle = _TranslatedHandle(dispatcher, started, bound.translated, restart)
+        return handle.driven() if bound.translated.is_write else handle
 
     def describe(self, text: str, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
@@ -298,6 +315,8 @@ class PostgresExecutor:
 class _TranslatedHandle(_Handle[Any]):
     """A translation that was started outside a transaction. `restart` queues the statement again."""
 
+    __slots__ = ("_dispatcher", "_is_cancelled", "_restart", "_restarted", "_started", "_translated")
+
     def __init__(
         self, dispatcher: Dispatcher, started: Any, translated: Translated, restart: Callable[[], Any]
     ) -> None:
@@ -308,24 +327,25 @@ class _TranslatedHandle(_Handle[Any]):
 
     def driven(self) -> StatementHandle:
         """Return a handle that proceeds without a waiter, as a write must."""
-        steps, done = self._steps(), Future[Any]()
+        done: Future[Any] = Future()
         done.set_running_or_notify_cancel()
-
-        def advance(_: object = None) -> None:
-            try:
-                while (awaited := next(steps)).done():
-                    pass
-            except StopIteration as stop:
-                done.set_result(stop.value)
-            except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                done.set_exception(error)
-            else:
-                awaited.add_done_callback(advance)
-
-        advance()
+        self._dispatcher.unread.watch(done)
+        _drive(self._steps(), done)
         run = StatementRun(self._dispatcher, 0.0)
         run.track(self)
         return StatementHandle(run, done)
+
+    def _first_attempt(self) -> Promise[Any] | None:
+        return self._started._first_attempt() if type(self._started) is QueryHandle else None
+
+    def _peek(self) -> Any:
+        if type(self._started) is not QueryHandle or self._restarted is not None:
+            return PENDING
+        try:
+            answer = self._started._peek()
+        except PredicateError, TableChangedError:
+            return PENDING  # `_steps` meets it again.
+        return answer if answer is PENDING else presented(answer, self._translated)
 
     def _steps(self) -> Steps[Any]:
         if self._restarted is None:
@@ -356,3 +376,16 @@ class _TranslatedHandle(_Handle[Any]):
 
     def _name(self) -> str:
         return "the statement"
+
+
+def _drive(steps: Steps[Any], done: Future[Any], _: object = None) -> None:
+    """Run steps without a waiter, and pass on their outcome."""
+    try:
+        while (awaited := next(steps)).done():
+            pass
+    except StopIteration as stop:
+        done.set_result(stop.value)
+    except Exception as error:  # noqa: BLE001  # The waiter receives it.
+        done.set_exception(error)
+    else:
+        awaited.add_done_callback(partial(_drive, steps, done))

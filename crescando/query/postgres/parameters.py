@@ -37,8 +37,8 @@ class Parameters(NamedTuple):
         elif isinstance(params, Mapping) and params:
             message = "PostgreSQL's dialect has no named parameters; write $1, $2 and pass a sequence"
             raise PostgresError("42P02", message)
-        typed = [_typed(each) for each in by_key(params).values()]
-        return cls(tuple(oid for oid, _ in typed), tuple(value for _, value in typed))
+        values = params if type(params) in (tuple, list) else by_key(params).values()
+        return cls(*zip(*map(_typed, values), strict=True)) if len(values) else cls((), ())
 
     def read_as(self, inferred: Sequence[int]) -> list[Any]:
         """Return the values, with those of unknown type parsed as the types that the statement requires."""
@@ -52,6 +52,11 @@ class Parameters(NamedTuple):
 
 
 def _typed(value: Any) -> tuple[int, Any]:
+    # The commonest values need none of the tests below.
+    if type(value) is str and "\0" not in value:
+        return 0, value
+    if type(value) is int and (oid := _integer_type(value)):
+        return oid, value
     if is_list(value) or isinstance(value, set | frozenset | range):
         oid, elements = _array([_scalar(each) for each in value])
         return oid, starting_at(lower_bound(value), elements)
@@ -70,10 +75,8 @@ def _scalar(value: Any) -> tuple[int, Any]:
     if isinstance(value, Document):
         return 0, value
     if isinstance(value, int):
-        for oid in _INTEGERS:
-            low, high = oids.INTEGER_RANGES[oid]
-            if low <= value <= high:
-                return oid, value
+        if oid := _integer_type(value):
+            return oid, value
         value = Decimal(value)
     if isinstance(value, Decimal):
         return oids.NUMERIC, inputs.parser(oids.NUMERIC)(str(value))
@@ -88,6 +91,15 @@ def _scalar(value: Any) -> tuple[int, Any]:
     if value is not None and "\0" in value:
         raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
     return (oids.UUID, str(value)) if isinstance(value, UuidString) else (0, value)
+
+
+def _integer_type(value: int) -> int:
+    """Return the OID of the smallest integer type that holds a value, or 0."""
+    for oid in _INTEGERS:
+        low, high = oids.INTEGER_RANGES[oid]
+        if low <= value <= high:
+            return oid
+    return 0
 
 
 def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:

@@ -41,7 +41,6 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical.writes import Insert, Write
 from crescando.query.writes.failures import reporting
 from crescando.query.writes.handles import (
-    AtomicHandle,
     ComputedHandle,
     SkippingFlight,
     undone_on_failure,
@@ -236,7 +235,7 @@ class WritePlan(RequestPlan):
         flight = dispatcher.send_one(request, _AtomicSource(self), params)
         if self.skips_duplicates or compute:
             flight = SkippingFlight(flight, self.skips_duplicates)
-        return AtomicHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
+        return ComputedHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
 
     def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:
         run.check()

@@ -1,4 +1,4 @@
-"""The handles of writes that skip duplicates, compute their RETURNING list, or are all-or-nothing.
+"""The handles of writes that skip duplicates or compute their RETURNING list.
 
 A *handle* is what a caller waits on, and a *flight* is the future of one operation behind it. Storage reports
 only counts and stored columns, so these classes finish a statement in the client. For example::
@@ -30,7 +30,6 @@ from crescando.errors import (
     OperationError,
     ReadCancelledError,
     ReadFailedError,
-    RowsRejectedError,
 )
 from crescando.protocol.requests import WriteOutcome
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -114,14 +113,3 @@ def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answe
         error = OperationError(f"{cause}; the write took effect, so do not retry it", sqlstate=cause.sqlstate)
         error.applied = "partial" if result.rejected else "yes"
         raise error from None
-
-
-class AtomicHandle(ComputedHandle, gc=False, eq=False):
-    """The handle of a write that can reject a row only if it writes no other."""
-
-    def _checked(self, result: WriteResult, check: bool) -> WriteResult:
-        try:
-            return super()._checked(result, check)
-        except RowsRejectedError as error:
-            error.applied = "partial" if error.affected else "no"
-            raise

@@ -3,7 +3,7 @@
 `Storage` passes each delivered commit here. If every process that writes also owns all ranges that were read,
 each validates the reads alone (`validation`). Otherwise, or if replicas must judge row locks, the owners log
 digests of their ranges as *votes*, and the writers pause at the commit. Votes that take longer than `vote_s`
-abort the transaction.
+abort the transaction. `speculation` decides the commits that depend only on their own writes.
 
 Under a routing plug-in, processes own whole tables, and vote by table on a *spanning* commit. For example, a
 transaction reads `prices` on s1 and writes `orders` on s2. Each logs the digest of the reads of its table,
@@ -24,20 +24,36 @@ from itertools import starmap
 from operator import gt
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.common.scopes import common, covers, merged
 from crescando.engine.base import Failed, Results
-from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Operation, Parameter, Shape, is_fork
+from crescando.engine.statement.shape import (
+    ATOMIC,
+    CopyShape,
+    Kind,
+    MergeShape,
+    Operation,
+    Parameter,
+    Shape,
+    is_fork,
+    reads_other_table,
+)
 from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError
+from crescando.process import earliest
 from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.lock_history import LockHistory
+from crescando.roles.storage.pending_commits import Footprint, PendingCommit, is_read
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
-from crescando.roles.storage.validation import Footprint, PendingCommit, Validation, table_range
+from crescando.roles.storage.scheduler.batches import OperationBatch
+from crescando.roles.storage.speculation import RunTally, SpeculativeCommit
+from crescando.roles.storage.validation import Validation, table_range
 from crescando.routing.base import Multicast
-from crescando.routing.control import CommitVote, Votes
+from crescando.routing.control import CommitVote, RunVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
@@ -55,6 +71,11 @@ _WHOLE = (FULL_RING,)
 
 ACCEPTED_MAX = 256
 
+REPORTS_PER_WAIT = 4
+"""How often within `vote_s` a process reports that it is still working toward a speculative commit."""
+
+_CANNOT_SPECULATE = "the engine of a storage node cannot decide this write; use one engine on all nodes"
+
 _Layout = dict[ProcessId, tuple[Scope, Scope]]
 """The ranges that each storage process owns, and those that it owns or receives."""
 
@@ -66,19 +87,26 @@ class Certifier:
     ----------
     n_commits, n_aborts : int
         The transactions decided here, for metrics.
+    can_speculate : bool
+        Whether the process has a `SpeculatingEngine`; set by its driver.
     """
 
     def __init__(
         self, me: ProcessId, vote_s: float, waiting: Admission[Any], reporter: Reporter, multicast: Multicast
     ) -> None:
         self.n_commits = self.n_aborts = 0
+        self.can_speculate = False
         self.held: Admitted[Any] | None = None
-        """The rest of a paused cycle, beginning with the commit that lacks votes."""
+        """The rest of a paused cycle, from the commit that lacks votes or the reads before it."""
         self._me, self.vote_s = me, vote_s
         self._waiting, self._reporter, self._multicast = waiting, reporter, multicast
         self._last_position = -1
         self._vote_counts: dict[int, tuple[PendingCommit, Scope, dict[KeyRange, int]]] = {}
         """By position, each commit that awaits votes, the ranges to cover, and the digests so far."""
+        self._runs = RunTally()
+        self._report_at_s: float | None = None
+        self._has_heard = False
+        """Whether a voter has shown progress since the last `flush`."""
         self._head: PendingCommit | None = None
         self._since_s = 0.0
         self._unstable: deque[tuple[int, int]] = deque()
@@ -97,7 +125,17 @@ class Certifier:
         return self._head is not None and self._head.is_waiting
 
     @property
+    def has_runs(self) -> bool:
+        """Whether speculative commits await votes."""
+        return bool(self._runs.undecided)
+
+    @property
     def wake_at_s(self) -> float | None:
+        """When `flush` is due."""
+        return earliest(self._abandon_at_s, self._report_at_s)
+
+    @property
+    def _abandon_at_s(self) -> float | None:
         """When the commit at which execution has paused is abandoned."""
         head = self._head
         is_due = head is not None and head.is_waiting and head.position > self._abandoned
@@ -112,6 +150,9 @@ class Certifier:
         is_spanning: bool,
     ) -> None:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
+        if certificate.is_speculative:
+            self._take_speculative(config, certificate.ranges[0], steps, n_bytes)
+            return
         first = steps[0]
         layout, is_divided = self._layout_of(config)
         if failed := _refusal(steps, config, self._accepted, certificate):
@@ -147,11 +188,7 @@ class Certifier:
                 if not reads:
                     return
         elif not is_writer:
-            # The client waits for every range of the message. Here, neither outcome changes a row.
-            nothing = Written.of(
-                first.number, first.position, [Count(key_range, 0, 0) for key_range in owned]
-            )
-            self._reporter.report([Results(self._me, first.sender, first.position, written=(nothing,))])
+            self._report_nothing(first, owned)
             if not is_voted:
                 return
         checks: list[tuple[Shape, tuple[object, ...], Scope]] = []
@@ -185,6 +222,40 @@ class Certifier:
         self._last_position = commit.position
         self._waiting.put_step(commit, _COMMIT_SHAPE, n_bytes)
 
+    def _report_nothing(self, first: Operation, owned: Scope) -> None:
+        """Answer a commit that changes no row here, since the client waits for every range of the message."""
+        nothing = Written.of(first.number, first.position, [Count(key_range, 0, 0) for key_range in owned])
+        self._reporter.report([Results(self._me, first.sender, first.position, written=(nothing,))])
+
+    def _take_speculative(
+        self, config: StoreConfig, ranges: Scope, steps: Sequence[Operation], n_bytes: int
+    ) -> None:
+        first, (layout, is_divided) = steps[0], self._layout_of(config)
+        if not self.can_speculate:
+            failed = Failed(first.number, first.position, (), "invalid", (), _CANNOT_SPECULATE)
+            self._reporter.refuse(first.sender, failed)
+            return
+        owned, needed, writers, is_voted = layout[self._me][0], merged(ranges), frozenset[ProcessId](), False
+        if is_divided:
+            writers = frozenset(process for process, (_, wanted) in layout.items() if common(wanted, needed))
+            is_voted = not all(covers(layout[process][0], needed) for process in writers)
+            if self._me not in writers:
+                self._report_nothing(first, owned)
+                return
+        if len(steps) == 1 and not is_voted:
+            self._waiting.put_batch(OperationBatch((replace(first, step=ATOMIC),), n_bytes, False))
+            return
+        writes = list(steps) if len(steps) > 1 else [replace(first, step=-1)]
+        written = [(table, each) for table in {step.shape.table for step in steps} for each in needed]
+        commit = SpeculativeCommit(
+            first.position, first.sender, first.number, 0, [], writes, [], written, is_voted
+        )
+        commit.owned, commit.writers = owned, writers
+        if is_voted:
+            self._runs.add(commit, needed)
+        self._last_position = commit.position
+        self._waiting.put_step(commit, first.shape, n_bytes)
+
     def _layout_of(self, config: StoreConfig) -> tuple[_Layout, bool]:
         """Return the ranges of the storage processes, and whether any owns less than the whole ring."""
         if self._layout is None or self._layout[0] is not config:
@@ -195,6 +266,11 @@ class Certifier:
 
     def on_votes(self, message: Votes) -> None:
         """Count delivered votes."""
+        if self.has_runs:
+            self._runs.abort([position for position, digests in message.votes if digests is None], UNCHECKED)
+        if message.run is not None:
+            self._has_heard |= not message.run.positions
+            self._runs.count(message.run)
         for position, digests in message.votes:
             if position not in self._vote_counts:
                 continue
@@ -217,15 +293,19 @@ class Certifier:
         if self._last_position <= executed:
             return admitted, None
         # Only a commit that awaits votes can pause a cycle.
-        for number, step in enumerate(admitted.steps if self._vote_counts else ()):
+        for number, step in enumerate(admitted.steps if self._vote_counts or self.has_runs else ()):
             for index, entry in enumerate(step if isinstance(step, list) else ()):
                 if isinstance(entry, PendingCommit) and entry.is_waiting:
                     self._head, self._since_s = entry, now_s
                     self.held = rest = self._waiting.empty_cycle()
-                    rest.steps = [step[index:], *admitted.steps[number + 1 :]]
+                    end = index
+                    # The reads just before a run share its cycle, instead of scanning by themselves.
+                    while end and isinstance(entry, SpeculativeCommit) and is_read(step[end - 1]):
+                        end -= 1
+                    rest.steps = [step[end:], *admitted.steps[number + 1 :]]
                     rest.written_bytes, rest.upto = admitted.written_bytes[number:], admitted.upto
                     rest.n_bytes, admitted.n_bytes = admitted.n_bytes, 0
-                    admitted.steps[number:] = [step[:index]]
+                    admitted.steps[number:] = [step[:end]]
                     admitted.written_bytes[number:] = [0]
                     admitted.upto = entry.position - 1
                     return admitted, Validation(step[index:])
@@ -237,39 +317,58 @@ class Certifier:
         if validation.aborted:
             self.n_aborts += len(validation.aborted)
             self._reporter.report(validation.aborted)
-        if validation.votes:
-            self._submit(validation.votes)
+        self._submit(validation.votes, validation.run_vote)
 
-    def flush(self, now_s: float) -> None:
-        """Vote to abort all undecided commits if votes are overdue or would soon exhaust the credit."""
+    def flush(self, now_s: float, *, is_working: bool) -> None:
+        """Vote to abort all undecided commits if votes are overdue or would soon exhaust the credit.
+
+        An aborted speculative commit can lose its place in its session's order. So a process that
+        `is_working` on a cycle before it can vote says so, and the others wait longer.
+        """
         if self._last_position < 0:
             return
         self._forget_stable()
+        if not (self.has_runs and (is_working or not self.is_paused)):
+            self._report_at_s = None
+        elif self._report_at_s is None or now_s >= self._report_at_s:
+            if self._report_at_s is not None:
+                self._submit([], RunVote())
+            self._report_at_s = now_s + self.vote_s / REPORTS_PER_WAIT
+        if self._has_heard:
+            self._since_s, self._has_heard = now_s, False
         if self.is_paused != self._is_credit_lifted:
             # Withheld confirmations must not keep the votes from being delivered.
             self._is_credit_lifted = self.is_paused
             self._multicast.lift_credit(self._is_credit_lifted)
-        due_s = self.wake_at_s
+        due_s = self._abandon_at_s
         if due_s is not None and (now_s >= due_s or 4 * self._unstable_bytes > CONFIG_CREDIT_BYTES):
-            self._submit(
-                [CommitVote(position, None) for position in self._vote_counts if position > self._abandoned]
-            )
-            self._abandoned = max(self._vote_counts)
+            undecided = sorted([*self._vote_counts, *self._runs.undecided])
+            self._submit([CommitVote(position, None) for position in undecided if position > self._abandoned])
+            self._abandoned = undecided[-1]
 
     def _forget_stable(self) -> None:
         while self._unstable and self._unstable[0][0] <= self._multicast.acknowledged:
             self._unstable_bytes -= self._unstable.popleft()[1]
 
-    def _submit(self, votes: list[CommitVote]) -> None:
-        if votes:
+    def _submit(self, votes: list[CommitVote], run: RunVote | None = None) -> None:
+        if votes or run is not None:
             self._forget_stable()
             n_bytes = 192 + sum(12 + 30 * len(digests or ()) for _, digests in votes)
-            self._unstable.append((submit_config(self._multicast, self._me, Votes(tuple(votes))), n_bytes))
+            if run is not None:
+                n_bytes += 20 * len(run.ranges) + 9 * sum(
+                    map(len, (run.positions, run.rejected, run.dependent))
+                )
+            message = Votes(tuple(votes), run)
+            self._unstable.append((submit_config(self._multicast, self._me, message), n_bytes))
             self._unstable_bytes += n_bytes
 
 
 def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     """Return whether steps are checks followed by at least one write, each with valid key ranges."""
+    if certificate.is_speculative:
+        are_writes = not any(each.kind is Kind.READ or reads_other_table(each) for each in shapes)
+        has_ranges = len(certificate.ranges) == 1 and bool(ranges := certificate.ranges[0])
+        return bool(shapes) and are_writes and has_ranges and not any(starmap(gt, ranges))
     if not shapes or len(shapes) != len(certificate.ranges):
         return False
     has_write = False

@@ -27,6 +27,7 @@ from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, Usage, earliest
 from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare, Waiting
+from crescando.protocol.commits import CommitCertificate
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
 from crescando.protocol.messages import (
@@ -175,7 +176,7 @@ class Storage:
             fail=self.reporter.fail,
             stage=self._stage,
             transaction_refusal=lambda shapes: transaction_refusal(self.config, shapes),
-            certify=lambda *commit: self.certifier.take(self.config, *commit),
+            certify=self._certify,
         )
         self.waiting = self.arrivals.waiting
         self.certifier: Certifier = Certifier(me, self.limits.vote_s, self.waiting, self.reporter, multicast)
@@ -650,7 +651,7 @@ class Storage:
     def _end_side_work(self, now_s: float) -> None:
         """Collect the messages and timers of the side work, and stop attending to it if none is left."""
         out, caches, is_active = self._out, self.reporter.caches, False
-        self.certifier.flush(now_s)
+        self.certifier.flush(now_s, is_working=self._is_busy)
         caches.flush(now_s)
         for part in (self.transfers, self.staging):
             if not part.is_idle:
@@ -915,6 +916,13 @@ class Storage:
         failed = self.staging.on_ordered(chunk, sender, number, at, scope)
         if failed is not None:
             self.reporter.refuse(sender, failed)
+
+    def _certify(
+        self, certificate: CommitCertificate, steps: list[Operation], n_bytes: int, is_spanning: bool
+    ) -> None:
+        self.certifier.take(self.config, certificate, steps, n_bytes, is_spanning)
+        if self.certifier.has_runs:
+            self._wake(self._now_s)
 
     def _next_cycle(self) -> CycleWork:
         now_s, executed, memory = self._now_s, self.reporter.executed, self.memory

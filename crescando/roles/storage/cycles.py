@@ -12,6 +12,7 @@ from itertools import repeat
 from operator import attrgetter, itemgetter
 from typing import Any, cast
 
+from crescando.engine.atomic_writes import as_executed
 from crescando.engine.base import (
     Cancelled,
     DeferredScan,
@@ -33,9 +34,10 @@ from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork, TakePin
 from crescando.roles.storage.digests import DigestJob
 from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.maintenance import BULK_SHARE, MaintenanceWork
+from crescando.roles.storage.pending_commits import PendingCommit
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
 from crescando.roles.storage.scheduler.backpressure import ReclaimBytes
-from crescando.roles.storage.validation import PendingCommit, Validation
+from crescando.roles.storage.validation import Validation
 from crescando.types import ProcessId
 
 
@@ -150,7 +152,7 @@ class CycleWork:
             executed = execute(entries, self.cancelled)
             results += executed
             if journal is not None:
-                journal.record(entries, executed)
+                journal.record(as_executed(entries, executed), executed)
         if validation is not None and validation.ahead:
             validation.vote_ahead(engine)
         took_s = 0.0 if clock is None else clock() - begin_s
@@ -202,11 +204,12 @@ class CycleWork:
                     executed = execute(entries, self.cancelled)
                     results += executed
                     has_operations = True
+                    applied = as_executed(entries, executed)
                     if self.journal is not None:
-                        self.journal.record(entries, executed)
+                        self.journal.record(applied, executed)
                     if feeds.followed:
                         feeds.collect(engine)
-                    worker.record(entries, written_bytes)
+                    worker.record(applied, written_bytes)
                     written_bytes = 0
         if validation is not None:
             validation.vote_ahead(engine)

@@ -134,8 +134,8 @@ class DeliveryDecoder:
         """Return whether a join would read a table that is empty here, because other processes store it."""
         return type(shape) is JoinShape and not self._absent.intersection(shape.tables) <= set(shape.copies)
 
-    def _broken_rule(self, shape: Shape) -> tuple[str, str] | None:
-        """Return the kind and message of the failure if the rules of its table forbid an ordinary write."""
+    def _broken_rule(self, shape: Shape, *, in_commit: bool = False) -> tuple[str, str] | None:
+        """Return the kind and message of the failure if the rules of its table forbid a write."""
         schema = self._with_rules.get(shape.table)
         if schema is None or shape.kind is _READ_KIND:
             return None
@@ -143,7 +143,7 @@ class DeliveryDecoder:
             return "schema", f"table {schema.name!r} was altered"
         if reason := unwritable(schema, shape):
             return "invalid" if schema.view or schema.followed else "schema", reason
-        if needs_commit(shape, schema):
+        if not in_commit and needs_commit(shape, schema):
             return "invalid", f"a write to table {schema.name!r} must verify its constraints in a commit"
         return None
 
@@ -294,8 +294,8 @@ class DeliveryDecoder:
         colocated = [each.shape for each in steps if not (spans and each.shape.kind is _READ_KIND)]
         if (certificate or len(steps) > 1) and (refusal := self._transaction_refusal(colocated)):
             return refusal
-        for each_step in () if certificate else steps:
-            if broken := self._broken_rule(each_step.shape):
+        for each_step in steps if certificate is None or certificate.is_speculative else ():
+            if broken := self._broken_rule(each_step.shape, in_commit=certificate is not None):
                 self._refuse(delivery.sender, number, at, scope, *broken)
                 return ""
         self._outcome_cache(delivery.sender).scopes[number] = scope, cut is None

@@ -16,7 +16,7 @@ from operator import itemgetter
 
 from crescando.common.scopes import common, subtract
 from crescando.protocol.commits import HeldLock, conflicting_stamps
-from crescando.roles.storage.validation import PendingCommit
+from crescando.roles.storage.pending_commits import PendingCommit
 from crescando.types import NO_POSITION, ProcessId, Scope
 
 GENERATION_MAX = 1 << 15

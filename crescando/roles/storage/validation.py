@@ -1,7 +1,8 @@
 """Validate the reads of serializable transactions in the scan thread, sharing scans between them.
 
 A *check* repeats one of a transaction's reads as a digest of its rows. The transaction commits if the sum of
-the digests equals what its client saw. `certification` queues the commits and counts the votes.
+the digests equals what its client saw. `certification` queues the commits and counts the votes. A commit
+without reads can instead depend on whether its writes succeed; see `speculation`.
 
 A check may run ahead of its position only if no write in between overlaps its key ranges. An overlap causes
 another scan, never an abort, so replicas reach the same verdicts however they batch.
@@ -16,10 +17,12 @@ from itertools import islice
 from crescando.engine.base import Engine, Failed, Results
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.preparing import Statement, can_prepare
-from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Operation
 from crescando.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
-from crescando.routing.control import CommitVote
+from crescando.roles.storage.pending_commits import PendingCommit, WrittenRanges, is_read
+from crescando.roles.storage.speculation import REJECTED, SpeculativeCommit, decide_run, vote_on_run
+from crescando.routing.control import CommitVote, RunVote
 from crescando.types import KeyRange, ProcessId, Scope
 
 AHEAD_MAX = 512
@@ -27,55 +30,8 @@ AHEAD_MAX = 512
 
 _NO_PROCESS = ProcessId("", "")
 
-Footprint = list[tuple[int, KeyRange]]
-"""Key ranges, each with its table."""
-
 Digests = dict[Scope, int] | None
 """The digest of a transaction's reads in each scope; None if a check failed."""
-
-
-@dataclass(slots=True, eq=False)
-class PendingCommit:
-    """A delivered commit.
-
-    Attributes
-    ----------
-    checks : list
-        The shape, parameters and scope of each read that this process evaluates.
-    writes : list of Operation
-        Empty if this process holds none of the written ranges and only votes.
-    is_voted : bool
-        Whether votes decide it. Otherwise this process holds every range that was read.
-    is_spanning : bool
-        Whether it has read tables on other processes, so that each vote covers a table instead of a range.
-    has_lost_lock : bool
-        Whether `lock_history` has found a conflict, which counts as a failed check.
-    refusal : str or None
-        Why it aborts; empty if it commits, None while undecided.
-    """
-
-    position: int
-    sender: ProcessId
-    number: int
-    expected: int
-    checks: list[tuple[Shape, tuple[object, ...], Scope]]
-    writes: list[Operation]
-    read: Footprint
-    written: Footprint
-    is_voted: bool
-    is_spanning: bool = False
-    has_voted: bool = False
-    has_lost_lock: bool = False
-    refusal: str | None = None
-
-    @property
-    def is_waiting(self) -> bool:
-        """Whether execution must pause here until votes arrive."""
-        return self.is_voted and self.refusal is None and bool(self.writes)
-
-    def decide(self, digests: Iterable[int]) -> None:
-        """Compare the digests of all reads with those that the client saw."""
-        self.refusal = "" if sum(digests) & WORD == self.expected else CONFLICT_MESSAGE
 
 
 def table_range(table: int) -> KeyRange:
@@ -83,40 +39,12 @@ def table_range(table: int) -> KeyRange:
     return KeyRange(table, table)
 
 
-class _WrittenRanges:
-    """The key ranges written since a scan."""
-
-    def __init__(self) -> None:
-        self._points: dict[int, set[int]] = {}
-        self._ranges: Footprint = []
-
-    def add(self, written: Footprint) -> None:
-        for table, (low, high) in written:
-            if low == high:
-                self._points.setdefault(table, set()).add(low)
-            else:
-                self._ranges.append((table, KeyRange(low, high)))
-
-    def overlap(self, read: Footprint) -> bool:
-        for table, (low, high) in read:
-            points = self._points.get(table, ())
-            if low in points if low == high else any(low <= each <= high for each in points):
-                return True
-            if any(table == other and low <= span.high and span.low <= high for other, span in self._ranges):
-                return True
-        return False
-
-
-def _is_read(entry: Entry) -> bool:
-    return isinstance(entry, (Operation, Operations)) and entry.shape.kind is Kind.READ
-
-
 def _upcoming(entries: Iterable[Entry | PendingCommit]) -> Iterator[PendingCommit]:
     """Yield the commits before the next ordinary write, whose key ranges are not known here."""
     for entry in islice(entries, AHEAD_MAX):
         if isinstance(entry, PendingCommit):
             yield entry
-        elif not _is_read(entry):
+        elif not is_read(entry):
             return
 
 
@@ -132,6 +60,7 @@ class Validation:
 
     ahead: Sequence[Entry | PendingCommit] = ()
     votes: list[CommitVote] = field(default_factory=list)
+    run_vote: RunVote | None = None
     aborted: list[Results] = field(default_factory=list)
     n_commits: int = 0
 
@@ -140,7 +69,7 @@ class Validation:
 
         The caller must execute each list before it asks for the next.
         """
-        if len(entries) == 1 and isinstance(only := entries[0], PendingCommit) and not only.is_voted:
+        if len(entries) == 1 and type(only := entries[0]) is PendingCommit and not only.is_voted:
             # A commit that is alone shares no scan, and no write can outdate its checks.
             self._decide(only, _evaluate((only,), engine)[only])
             if self._count(only):
@@ -148,22 +77,29 @@ class Validation:
             return
         ready: list[Entry] = []
         found: dict[PendingCommit, Digests] = {}
-        written_since, scanned_at, n_ahead = _WrittenRanges(), -AHEAD_MAX, AHEAD_MAX
+        written_since, scanned_at, n_ahead = WrittenRanges(), -AHEAD_MAX, AHEAD_MAX
         for index, entry in enumerate(entries):
             if not isinstance(entry, PendingCommit):
                 ready.append(entry)
                 continue
-            if entry.refusal is None and not entry.has_voted:
+            if isinstance(entry, SpeculativeCommit):
+                if entry.needs_trial:
+                    if not all(map(is_read, ready)):
+                        yield ready
+                        ready = []
+                    decide_run(entries, index, engine)
+            elif entry.refusal is None and not entry.has_voted:
                 if (is_outdated := written_since.overlap(entry.read)) or entry not in found:
-                    if not all(map(_is_read, ready)):
+                    if not all(map(is_read, ready)):
                         yield ready
                         ready = []
                     # On a hot row each commit outdates the checks of all later ones. Looking ahead only as
                     # far as the last scan has served keeps the wasted work linear.
                     n_ahead = min(index - scanned_at if is_outdated else 4 * n_ahead, AHEAD_MAX)
                     upcoming, scanned_at = _upcoming(entries[index : index + n_ahead]), index
-                    found = _evaluate([x for x in upcoming if x.refusal is None and not x.is_waiting], engine)
-                    written_since = _WrittenRanges()
+                    checked = [x for x in upcoming if type(x) is PendingCommit and x.refusal is None]
+                    found = _evaluate([each for each in checked if not each.is_waiting], engine)
+                    written_since = WrittenRanges()
                 self._decide(entry, found[entry])
             if self._count(entry):
                 ready += entry.writes
@@ -183,6 +119,11 @@ class Validation:
         """Record the outcome of a decided commit; return whether it has writes to execute."""
         if not commit.writes:
             return False
+        if commit.refusal == REJECTED and isinstance(commit, SpeculativeCommit):
+            self.aborted.append(
+                Results(_NO_PROCESS, commit.sender, commit.position, written=(commit.report(),))
+            )
+            return False
         if commit.refusal:
             failed = Failed(commit.number, commit.position, (), CONFLICT, (), commit.refusal)
             self.aborted.append(Results(_NO_PROCESS, commit.sender, commit.position, failed=(failed,)))
@@ -192,9 +133,12 @@ class Validation:
 
     def vote_ahead(self, engine: Engine) -> None:
         """Vote on the commit at which the cycle pauses, and on later ones that do not depend on it."""
-        independent, written_since = [], _WrittenRanges()
+        if self.ahead and isinstance(head := self.ahead[0], SpeculativeCommit) and not head.is_tried:
+            self.run_vote = vote_on_run(self.ahead, engine)
+        independent, written_since = [], WrittenRanges()
         for each in _upcoming(self.ahead):
-            if each.is_voted and not (each.has_voted or written_since.overlap(each.read)):
+            is_due = each.is_voted and not each.has_voted and type(each) is PendingCommit
+            if is_due and not written_since.overlap(each.read):
                 independent.append(each)
             if each.writes and not each.refusal:
                 written_since.add(each.written)

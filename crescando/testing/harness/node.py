@@ -13,7 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from crescando.engine.atomic_writes import can_speculate
 from crescando.process import ProcessCore
+from crescando.roles.storage.core import Storage
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Channel, Endpoint, Transport
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime, VirtualTimer
@@ -56,6 +58,8 @@ class SimulatedNode:
         self.world = world
         self.core = core
         self.engine = engine
+        if isinstance(core, Storage):
+            core.certifier.can_speculate = can_speculate(engine)
         self.is_alive = True
         self.stopped = ""
         self.pump = Pump(

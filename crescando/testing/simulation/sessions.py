@@ -20,6 +20,7 @@ from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
+from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.process import ProcessCore
@@ -62,6 +63,7 @@ class SimulatedBackend(ReconnectingBackend):
         super().__init__(
             self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
         )
+        self.can_speculate = world.can_speculate
         self.reserves.store = self.core.me.incarnation  # Unique and, unlike the default, repeatable.
 
     def session(self, on_sent: Callable[[Pending], None], timeout_s: float, **options: Any) -> Session:
@@ -163,6 +165,7 @@ class SessionCluster(ElasticCluster):
         self._disk = SimulatedDisk() if is_durable else None
         self._store: LocalStore | None = None
         self._failure_countdown = 0
+        self.can_speculate = can_speculate(engine())
         super().__init__(seed, engine=engine, spec=spec, n_standbys=1)
 
     def _start(self) -> None:

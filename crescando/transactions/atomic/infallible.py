@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.catalog.constraints import Unique
-from crescando.client.execution.batches import rows_of
+from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.fallible import CONVERTING, branches, fallible_parts, widens
@@ -70,13 +70,19 @@ class _Analysis:
         self.shape = shape  # Keeps the id, which is the cache key, from being reused.
         self._columns = {column.id: column for column in schema.columns}
         self._constants: list[tuple[Term, ColumnDef | None]] = []
+        """The parts of expressions that can fail, but depend on no row."""
+        self._assigned: list[tuple[Term, ColumnDef | None]] = []
+        """The assigned constants. If one fails, it rejects every row."""
         terms = conjuncts(shape.where)
         fixed = {self._columns[each].name for each in fixed_columns(shape.where)}
         self.is_by_key = bool(schema.declared_key) and fixed.issuperset(schema.declared_key)
         self.key_lists = _key_lists(terms, schema) if shape.returning else None
+        computed = [each for each in shape.assignments if columns_of(each.term)]
+        self._assigned += [(x.term, self._columns[x.column]) for x in shape.assignments if x not in computed]
         self._is_safe = all(is_total(term, self._constants) for term in terms) and all(
-            self._fits(each.term, self._columns[each.column]) for each in shape.assignments
+            self._fits(each.term, self._columns[each.column]) for each in computed
         )
+        self.depends_on_parameters = self._is_safe and not self.is_by_key and bool(self._constants)
 
     def _fits(self, term: Term, column: ColumnDef) -> bool:
         if not columns_of(term):
@@ -91,13 +97,18 @@ class _Analysis:
         return column.nullable and column.type not in TEMPORAL
 
     def may_reject(self, parameters: tuple[Any, ...]) -> bool:
-        if not self._is_safe:
+        return not self._is_safe or _any_fails(self._constants + self._assigned, parameters)
+
+    def is_all_or_nothing(self, parameters: tuple[Any, ...]) -> bool:
+        return self.is_by_key or (self._is_safe and not _any_fails(self._constants, parameters))
+
+
+def _any_fails(constants: Sequence[tuple[Term, ColumnDef | None]], parameters: tuple[Any, ...]) -> bool:
+    for term, column in constants:
+        value = compile_term(term, {}, parameters)(())
+        if type(value if column is None else cast_for_column(column, value, term.type)) is Cause:
             return True
-        for term, column in self._constants:
-            value = compile_term(term, {}, parameters)(())
-            if type(value if column is None else cast_for_column(column, value, term.type)) is Cause:
-                return True
-        return False
+    return False
 
 
 def _analysis(dispatcher: Dispatcher, shape: Shape, schema: TableSchema | None) -> _Analysis:
@@ -118,6 +129,11 @@ def may_reject(dispatcher: Dispatcher, write: Request) -> bool:
 def is_by_key(dispatcher: Dispatcher, write: Request) -> bool:
     """Return whether an update or delete names one row by its primary key."""
     return _analysis(dispatcher, write.shape, write.schema).is_by_key
+
+
+def depends_on_parameters(dispatcher: Dispatcher, write: Request) -> bool:
+    """Return whether an update or delete `is_all_or_nothing` only with some parameters."""
+    return _analysis(dispatcher, write.shape, write.schema).depends_on_parameters
 
 
 def returns_one_row(dispatcher: Dispatcher, write: Request) -> bool:
@@ -141,12 +157,13 @@ def has_invalid_values(insert: Request | BatchStep) -> bool:
 
 
 def is_all_or_nothing(dispatcher: Dispatcher, request: Request) -> bool:
-    """Return whether the request of one statement changes at most one row, or can reject none."""
-    if type(request.parameters) is Row:
+    """Return whether a request changes all its rows or none, even if storage skips those that fail."""
+    if request.steps and not request.is_atomic:  # It is a write batch.
+        return not any(each.shape.columns or may_reject(dispatcher, each) for each in writes_of(request))
+    if type(request.parameters) is Row and not request.steps:
         return True
     if not request.steps and not request.shape.columns:
-        found = _analysis(dispatcher, request.shape, request.schema)
-        return found.is_by_key or not found.may_reject(request.parameters)
+        return _analysis(dispatcher, request.shape, request.schema).is_all_or_nothing(request.parameters)
     steps: list[Any] = [request, *request.steps]
     inserts = [each for each in steps if each.shape.columns]
     if any(map(has_invalid_values, inserts)):

@@ -4,6 +4,7 @@ While one is undecided, `SessionOrder` stands in for the session's backend and h
 
 Invariants:
 
+- A plain write or a speculative commit needs only one attempt, and holds nothing.
 - Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
 - Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
 - The exception is a blocking call's write that is large, or waits for a large transaction. Only other threads
@@ -34,11 +35,12 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps, block_all
 from crescando.common.threads import Future, new_mutex
-from crescando.engine.statement.shape import Kind, Row
+from crescando.engine.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
-from crescando.transactions.atomic.infallible import returns_one_row
+from crescando.transactions.atomic.infallible import depends_on_parameters, returns_one_row
 from crescando.transactions.atomic.returned_size import needs_measuring
+from crescando.transactions.atomic.speculative import Speculation
 from crescando.transactions.atomic.write import (
     CANCELLED,
     WITHOUT_EFFECT,
@@ -46,6 +48,7 @@ from crescando.transactions.atomic.write import (
     completed,
     is_plain,
     send_unless_locked,
+    speculation_of,
 )
 from crescando.transactions.buffer.growth import may_lengthen
 from crescando.transactions.locks.table_locks import await_sequence
@@ -87,6 +90,7 @@ class SessionOrder:
 
     def __init__(self, session: Dispatcher) -> None:
         self._session, self._unordered, self._backend = session, session.unordered, session.backend
+        self.is_atomic = session.atomic_statements
         self._lock = new_mutex()
         self._waiting: deque[_Entry] = deque()
         self._sent: deque[AtomicWrite] = deque()
@@ -117,18 +121,38 @@ class SessionOrder:
                 self._enqueue(_Generating(generation, request, pending), has_keys=generation.has_keys)
                 return
         planned = self._planned(generation, request, pending)
-        if isinstance(planned, Request):
-            backend = self._session.backend
-            send = partial(backend.submit_batch, (planned,), (pending,), may_defer=True)
-            # A held write would be sent after the check for locks.
-            can_send = backend is self._backend or not self._session.locking.is_default
-            if can_send and send_unless_locked(self._session, planned, send):
+        if isinstance(planned, _Held):
+            if self._session.backend is self._backend:
+                if send_unless_locked(self._session, planned.requests[0], planned.call):
+                    return
+            elif not self._session.locking.is_default:  # It would be sent after the check for locks.
+                self._enqueue(planned)
                 return
-            planned = AtomicWrite(self._unordered, planned, pending, generation)
+            planned = AtomicWrite(self._unordered, planned.requests[0], pending, generation)
         self._enqueue(planned, has_keys=planned.has_claims)
 
-    def _planned(self, generation: Generation, request: Request, pending: Pending) -> Request | AtomicWrite:
-        """Complete a write with its identity values; return its request if that only needs to be sent."""
+    def needs_planning(self, request: Request) -> bool:
+        """Return whether an atomic write to a table without rules must be passed to `submit`."""
+        if request.entry or request.load or type(request.shape) is not Shape:
+            return False
+        if self._session.locking.is_default or request.steps or request.arbiters is not None:
+            return True
+        return type(request.parameters) is not Row and not is_plain(self._session, request)
+
+    def depends_on_parameters(self, request: Request) -> bool:
+        """Return whether `needs_planning` can differ between updates or deletes of one shape."""
+        return depends_on_parameters(self._session, request)
+
+    def _sending(self, write: Request | Speculation, pending: Pending) -> _Held:
+        """Return the entry of a write that only needs to be sent."""
+        if isinstance(write, Speculation):
+            return _Held(write.send, (pending,), (write.request,))
+        return _Held(
+            partial(self._backend.submit_batch, (write,), (pending,), may_defer=True), (pending,), (write,)
+        )
+
+    def _planned(self, generation: Generation, request: Request, pending: Pending) -> _Held | AtomicWrite:
+        """Complete a write with its identity values, and return its entry."""
         try:
             if generation.is_needed:
                 request = completed(request, generation.writes())
@@ -141,8 +165,11 @@ class SessionOrder:
                 is_estimated = needs_estimate(long_tables, request, self._count_unselective(pending))
             if request.steps or (request.shape.returning and self.may_return_much(request)):
                 is_measured = is_measured or needs_measuring(self._session, writes_of(request))
-            if not (is_claiming or is_measured or is_estimated) and is_plain(self._session, request):
-                return request
+            if not (is_claiming or is_measured or is_estimated):
+                if is_plain(self._session, request):
+                    return self._sending(request, pending)
+                if (speculation := speculation_of(self._unordered, request, pending)) is not None:
+                    return self._sending(speculation, pending)
             return AtomicWrite(self._unordered, request, pending, generation, is_estimated=is_estimated)
         except Exception:
             generation.settle()
@@ -314,9 +341,8 @@ class SessionOrder:
                     self._estimating = estimating
                     estimating.add_done_callback(self._advance)
                 return False
-            if (request := entry.release_small()) is not None:
-                send = partial(self._backend.submit_batch, (request,), (entry.pending,), may_defer=True)
-                entry = self._waiting[0] = _Held(send, (entry.pending,))
+            if (small := entry.release_small()) is not None:
+                entry = self._waiting[0] = self._sending(small, entry.pending)
         if isinstance(entry, AtomicWrite) and (request := entry.first_attempt()) is not None:
             self._send(entry, request)
         elif sent:
@@ -350,9 +376,8 @@ class SessionOrder:
             n_fitting = yield from first.measure(list(chain(*parts)))
         for index, end in enumerate(accumulate(map(len, parts))):
             entry = entries[index]
-            if end <= n_fitting and isinstance(entry, AtomicWrite) and (request := entry.accept_size()):
-                send = partial(self._backend.submit_batch, (request,), (entry.pending,), may_defer=True)
-                self._waiting[index] = _Held(send, (entry.pending,))
+            if end <= n_fitting and isinstance(entry, AtomicWrite) and (write := entry.accept_size()):
+                self._waiting[index] = self._sending(write, entry.pending)
         # Measuring the rest again after each write would take quadratic time.
         rest = [x for x in entries[: len(parts)] if isinstance(x, AtomicWrite) and x.needs_size]
         self._n_alone = math.ceil(len(rest) / 4)
@@ -375,13 +400,9 @@ class SessionOrder:
         pending = entry.pending
         try:
             planned = self._planned(entry.generation, entry.request, pending)
-            if isinstance(planned, Request) and self._session.locking.is_default:
-                planned = AtomicWrite(self._unordered, planned, pending, entry.generation)
-            self._waiting[0] = (
-                _Held(partial(self._backend.submit_batch, (planned,), (pending,)), (pending,))
-                if isinstance(planned, Request)
-                else planned
-            )
+            if isinstance(planned, _Held) and self._session.locking.is_default:
+                planned = AtomicWrite(self._unordered, planned.requests[0], pending, entry.generation)
+            self._waiting[0] = planned
         except Exception as error:  # noqa: BLE001  # The waiter receives it.
             self._waiting[0] = _Held(partial(pending.set_exception, _detached(error)), (pending,))
 

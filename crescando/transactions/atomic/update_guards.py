@@ -9,15 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
+from crescando.engine.atomic_writes import CHECKING_OPERATOR
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Apply, Parameter, Projection, Sort, Term
+from crescando.engine.statement.shape import Apply, Parameter, Projection, Shape, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Rejection
 from crescando.errors import ConstraintError
@@ -34,9 +37,7 @@ class UpdateGuard:
 
     def __init__(self, layout: TableLayout, write: Request) -> None:
         self._layout, self._write = layout, write
-        assigned = {layout.indices[each.column] for each in write.shape.assignments}
-        self._checks = [each for each in layout.checks if not assigned.isdisjoint(each.indices)]
-        self.guard = _update_guard(layout, write, self._checks)
+        self.guard = _update_guard(layout, write)
 
     def raise_cause(self, dispatcher: Dispatcher) -> Steps[None]:
         """Raise the error for the smallest key that matches the guard now, if any."""
@@ -53,31 +54,69 @@ class UpdateGuard:
         counted, found = (each.result() for each in sent)
         rows = sorted(physical_rows(found), key=lambda row: rank_of(Rejection(layout.key_of(row), "")))
         for row in rows[:1]:
-            after = self._after(row)
-            if cause := smallest_cause(after):
+            if cause := smallest_cause(_after(layout, self._write, row)):
                 key = key_of(schema, Rejection(layout.key_of(row), ""))
-                error = rows_rejected(
-                    schema, self._write.shape, 0, max(1, digest_of(counted)), key, cause.message
-                )
-                error.applied = "no"
-                raise error
-            for check in self._checks:
-                check.verify_row(after)
+                n_rejected = max(1, digest_of(counted))
+                raise rows_rejected(schema, self._write.shape, 0, n_rejected, key, cause.message)
+            verify_checks(layout, self._write, row)
 
-    def _after(self, row: Values) -> list[Any]:
-        """Return a row after the write, with causes in place of the values that fail."""
-        layout, shape = self._layout, self._write.shape
 
-        def value(term: Term) -> Any:
-            return compile_term(term, layout.indices, self._write.parameters)(row)
+def _after(layout: TableLayout, write: Request, row: Values) -> list[Any]:
+    """Return a row after a write, with causes in place of the values that fail."""
+    shape = write.shape
 
-        if shape.where is not None and (truth := value(shape.where)) is not True:
-            return [truth]
-        after = list(row)
-        for each in shape.assignments:
-            index = layout.indices[each.column]
-            after[index] = cast_for_column(layout.schema.columns[index], value(each.term), each.term.type)
-        return after
+    def value(term: Term) -> Any:
+        return compile_term(term, layout.indices, write.parameters)(row)
+
+    if shape.where is not None and (truth := value(shape.where)) is not True:
+        return [truth]
+    after = list(row)
+    for each in shape.assignments:
+        index = layout.indices[each.column]
+        after[index] = cast_for_column(layout.schema.columns[index], value(each.term), each.term.type)
+    return after
+
+
+def _affected_checks(layout: TableLayout, shape: Shape) -> list[BoundCheck]:
+    assigned = {layout.indices[each.column] for each in shape.assignments}
+    return [each for each in layout.checks if not assigned.isdisjoint(each.indices)]
+
+
+def verify_checks(layout: TableLayout, write: Request, row: Values) -> None:
+    """Raise `ConstraintError` if an update can compute a matching row, and the result violates a CHECK."""
+    if not smallest_cause(after := _after(layout, write, row)):
+        for check in _affected_checks(layout, write.shape):
+            check.verify_row(after)
+
+
+def _satisfied(layout: TableLayout, shape: Shape, parameters: list[Any]) -> list[Term]:
+    """Return whether a row satisfies each affected CHECK after an update, and append their parameters."""
+    assigned = {each.column: each.term for each in shape.assignments}
+
+    def on_new_row(term: Term, offset: int) -> Term:
+        if isinstance(term, Apply):
+            return Apply(term.op, tuple(on_new_row(each, offset) for each in term.args), term.type)
+        if isinstance(term, Parameter):
+            return Parameter(term.index + offset, term.type, term.many)
+        return _as_type(assigned.get(term.column, term), term.type)
+
+    terms = []
+    for check in _affected_checks(layout, shape):
+        terms.append(condition("not", on_new_row(check.is_violated, len(parameters))))
+        parameters += check.parameters
+    return terms
+
+
+def with_checks(layout: TableLayout, shape: Shape, n_parameters: int) -> tuple[Shape, Values]:
+    """Return an update that also fails where it violates a CHECK, and the parameters that it adds."""
+    parameters: list[Any] = [None] * n_parameters
+    if not (satisfied := _satisfied(layout, shape, parameters)):
+        return shape, ()
+    accepts = condition(CHECKING_OPERATOR, Parameter(len(parameters), DataType.BOOL), _all(satisfied))
+    first, *others = shape.assignments
+    checked = replace(first, term=Apply("case", (accepts, first.term, first.term), first.term.type))
+    # The checks are those of this version of the table.
+    return replace(shape, assignments=(checked, *others), names=-1), (*parameters[n_parameters:], False)
 
 
 def satisfies_checks(layout: TableLayout, write: Request) -> bool:
@@ -99,7 +138,7 @@ def satisfies_checks(layout: TableLayout, write: Request) -> bool:
     return True
 
 
-def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundCheck]) -> Guard:
+def _update_guard(layout: TableLayout, write: Request) -> Guard:
     """Return the guard of an update or delete: its predicate fails, or holds and another term fails."""
     parameters = list(write.parameters)
 
@@ -122,18 +161,7 @@ def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundChe
     stored = [
         is_storable(each.term, columns[layout.indices[each.column]]) for each in write.shape.assignments
     ]
-    assigned = {each.column: each.term for each in write.shape.assignments}
-
-    def on_new_row(term: Term, offset: int) -> Term:
-        if isinstance(term, Apply):
-            return Apply(term.op, tuple(on_new_row(each, offset) for each in term.args), term.type)
-        if isinstance(term, Parameter):
-            return Parameter(term.index + offset, term.type, term.many)
-        return _as_type(assigned.get(term.column, term), term.type)
-
-    for check in checks:
-        stored.append(condition("not", on_new_row(check.is_violated, len(parameters))))
-        parameters += check.parameters
+    stored += _satisfied(layout, write.shape, parameters)
     # Conjuncts that cannot fail stay at the top level, where they select the access path.
     plain: list[Term] = []
     fallible: list[Term] = []

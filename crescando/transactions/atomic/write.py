@@ -1,5 +1,7 @@
 """Run one all-or-nothing write: as a guarded write if its guards are known, and otherwise as a transaction.
 
+Most writes need neither, and are sent as `speculative` commits without coming here.
+
 A guarded write that aborts does not report why. Only then does the client look for the cause, and it sends
 the write again if there is none any longer.
 
@@ -41,7 +43,7 @@ from crescando.client.locks.deadlocks import LastingDeadlockError
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import STEPS_MAX, Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
@@ -58,7 +60,7 @@ from crescando.errors import (
     TransactionTooLargeError,
     TypeMismatchError,
 )
-from crescando.expressions.binder.sizes import checked_size
+from crescando.expressions.binder.sizes import checked_size, size_of
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
@@ -66,6 +68,7 @@ from crescando.transactions import write_paths
 from crescando.transactions.atomic import returned_size
 from crescando.transactions.atomic.guarded import Guard, guarded_write
 from crescando.transactions.atomic.infallible import is_all_or_nothing, may_reject
+from crescando.transactions.atomic.speculative import Speculation, speculative_commit
 from crescando.transactions.buffer import growth
 from crescando.transactions.buffer.conflicts import depends_on_rows
 from crescando.transactions.merging.errors import UnmergeableError, declining
@@ -102,7 +105,7 @@ _VALIDATED_ROWS_MAX = 1_024
 
 def is_plain(dispatcher: Dispatcher, request: Request, *, avoids_fence: bool = False) -> bool:
     """Return whether a write satisfies the rules of its tables, and is atomic enough, if sent as it is."""
-    is_atomic = request.is_atomic
+    is_atomic = _is_atomic(dispatcher, request)
     for each in writes_of(request):
         key = "needs_commit", id(each.shape), id(schema := _schema(each))
         if (found := dispatcher.statements.get(key)) is None:
@@ -116,7 +119,30 @@ def is_plain(dispatcher: Dispatcher, request: Request, *, avoids_fence: bool = F
         is_atomic = is_atomic or found[1]
     if not is_atomic:
         return True
-    return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)
+    return is_all_or_nothing(dispatcher, request) and not is_bulk(dispatcher, request)
+
+
+def _is_atomic(dispatcher: Dispatcher, request: Request) -> bool:
+    return request.is_atomic or dispatcher.order.is_atomic
+
+
+def is_bulk(dispatcher: Dispatcher, request: Request) -> bool:
+    """Return whether the parts of an insert are too many for one message."""
+    if not (request.steps and request.shape.columns):
+        return False
+    writes = writes_of(request)
+    if sum(map(rows_of, writes)) > write_paths.REQUEST_ROWS or len(writes) > STEPS_MAX:
+        return True
+    return size_of(request) > dispatcher.backend.request_bytes_max
+
+
+def speculation_of(dispatcher: Dispatcher, request: Request, pending: Pending) -> Speculation | None:
+    """Return a write that is not plain as a speculative commit, if that is its best form."""
+    if (commit := speculative_commit(dispatcher, request, pending.source)) is None:
+        return None
+    if is_bulk(dispatcher, request) or _is_row_statement(dispatcher, request):
+        return None
+    return Speculation(dispatcher, request, commit, pending)
 
 
 def _is_partial(writes: Sequence[Request]) -> bool:
@@ -155,14 +181,19 @@ def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
+    if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
+        return False
+    return _is_row_statement(session, request) or LockTable.of(session).is_being_written(_schema(request).id)
+
+
+def _is_row_statement(session: Dispatcher, request: Request) -> bool:
+    """Return whether a server's transaction could run a write on one row, which it finds without the log."""
+    if session.party is None or not (session.locking.is_default and session.has_replica):
+        return False
     from crescando.transactions.buffer.layout import layout_of
     from crescando.transactions.buffer.row_statements import row_statement
 
-    if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
-        return False
-    if session.has_replica and row_statement(layout_of(session, _schema(request)), request):
-        return True
-    return LockTable.of(session).is_being_written(_schema(request).id)
+    return bool(row_statement(layout_of(session, _schema(request)), request))
 
 
 class AtomicWrite:
@@ -236,7 +267,7 @@ class AtomicWrite:
         """Whether its rows may be among those of the transaction that has fenced its table."""
         self._passage: Passage | None = None
         self.is_plain = is_plain(dispatcher, request, avoids_fence=True)
-        self._is_partial = not (self.is_plain or request.is_atomic) and _is_partial(writes)
+        self._is_partial = not (self.is_plain or _is_atomic(dispatcher, request)) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
         self._estimate: SizeEstimate | None = None
         if self._is_estimated:
@@ -248,7 +279,7 @@ class AtomicWrite:
             writes = self._claims.reporting(writes)
         self._sent_writes = writes
         self._is_load = False
-        """Whether it inserts more than a message can hold, so that a transaction must load its rows."""
+        """Whether it inserts more than a message should hold, so that a transaction must load its rows."""
         if self.is_plain and not is_fenced:
             self._direct: Request | None = completed(request, writes)
             return
@@ -256,7 +287,9 @@ class AtomicWrite:
         try:
             if may_load and write_paths.is_large_insert([self._writes]):
                 checked_size(request, dispatcher.backend.request_bytes_max)
-            self._plan_commit()
+                self._is_load = is_bulk(dispatcher, request) and _schema(request).fence is None
+            if not self._is_load:
+                self._plan_commit()
         except StatementError as error:
             if error.sqlstate != _TOO_LARGE or not (may_load and write_paths.is_loadable([self._writes])):
                 raise
@@ -273,6 +306,7 @@ class AtomicWrite:
             self._dispatcher.backend.request_bytes_max,
         )
         prefers_guards = self._estimate is not None or not _prefers_transaction(dispatcher, request)
+        prefers_guards = prefers_guards or speculation_of(dispatcher, request, self.pending) is not None
         if prefers_guards and (guards := [] if self.is_plain else self._guards()) is not None:
             self.commit = checked_size(guarded_write(guards, self._sent_writes), bytes_max)
         elif _schema(request).global_key and (replacing := replacements(dispatcher, self._writes)):
@@ -325,8 +359,8 @@ class AtomicWrite:
         is_slow = self.is_large or self._has_met_fence
         return getattr(self.pending, "is_blocking", False) and is_slow and not self._generation.has_keys
 
-    def release_small(self) -> Request | None:
-        """Return the request of a write that has waited only for its estimate, and turned out small."""
+    def release_small(self) -> Request | Speculation | None:
+        """Return what to send for a write that has waited only for its estimate, and turned out small."""
         if self._estimate is None or self.is_large or self._lengthening or self._may_return_much:
             return None
         return self.accept_size()
@@ -346,13 +380,24 @@ class AtomicWrite:
         """Run `returned_size.count_fitting` until this write is cancelled."""
         return self._until_cancelled(returned_size.count_fitting(self._dispatcher, requests))
 
-    def accept_size(self) -> Request | None:
-        """Record that the returned rows fit; return the request if it now only needs to be sent."""
+    def accept_size(self) -> Request | Speculation | None:
+        """Record that the returned rows fit; return the write if it now only needs to be sent."""
         self._may_return_much = False
-        is_complete = self.is_plain and not (
-            self.commit or self._generation.is_needed or self.has_claims or self.is_withdrawn
-        )
-        return self._direct if is_complete and not self._dispatcher.locking.is_default else None
+        if self._generation.is_needed or self.has_claims or self.is_withdrawn:
+            return None
+        if self._dispatcher.locking.is_default:
+            return None
+        if self.is_plain:
+            return None if self.commit else self._direct
+        return self._speculation(self.pending)
+
+    def _speculation(self, pending: Pending) -> Speculation | None:
+        """Return what replaces the guards of a write that storage has not prepared, if anything."""
+        if self.commit is None or self.is_plain or self.is_large or self._lengthening:
+            return None
+        request = completed(self._request, self._sent_writes)
+        commit = speculative_commit(self._dispatcher, request, self._source)
+        return None if commit is None else Speculation(self._dispatcher, request, commit, pending)
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
@@ -367,7 +412,11 @@ class AtomicWrite:
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
         """Send an attempt, or fail it so that the next runs as a transaction, which takes locks."""
         sent.sessions = self._dispatcher.sessions
-        submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
+        submit: Callable[[], None]
+        if (speculation := self._speculation(sent)) is not None:
+            submit = speculation.send
+        else:
+            submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
         if not send_unless_locked(self._dispatcher, request, submit):
             sent.fail(_RowsLockedError())
 
@@ -581,7 +630,7 @@ class AtomicWrite:
 
     def _keep_partial(self) -> None:
         """Let a plain write reject single rows even if it runs as a transaction."""
-        if self.is_plain and not self._request.is_atomic:
+        if self.is_plain and not _is_atomic(self._dispatcher, self._request):
             self._is_partial = not any(
                 _schema(x).is_constrained or x.shape.checks_length for x in self._writes
             )

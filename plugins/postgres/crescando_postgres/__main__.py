@@ -188,13 +188,11 @@ def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
             raise SpecError(
                 "--scan-threads does not apply to a URL; set storages.scan_threads in the cluster file"
             )
-        store = crescando.connect(
-            args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
-        )
+        store = crescando.connect(args.db, tls=args.tls, client=args.client, transport=args.transport)
     else:
         spec = None if args.scan_threads is None else ClusterSpec(scan_threads=args.scan_threads)
         try:
-            store = crescando.open(args.db, spec=spec, atomic_statements=True, reuse=not args.no_reuse)
+            store = crescando.open(args.db, spec=spec, reuse=not args.no_reuse)
         except DiskError as error:
             if args.unfollow and "is in use by another store" in str(error):
                 raise SpecError(f"{args.db} is in use; stop its server before --unfollow") from None

@@ -113,7 +113,7 @@ def test_what_is_too_long_for_one_message_is_not_sent() -> None:
         for ask in (prepared, prepared.bind, prepared.explain, lambda params: prepared.many([params])):
             with pytest.raises(StatementError, match="the statement's values would be 4 MiB"):
                 ask({"list": list(range(500_000))})
-        transaction = store.transaction()
+        transaction = store.write_batch()
         for place in (4, 5):
             transaction.table("t").insert({"k": [place], "many": ["z" * (2 << 20)]})
         with pytest.raises(StatementError, match="the write batch would be 4 MiB"):

@@ -72,7 +72,7 @@ def by_load(store, table):
 
 
 def by_transaction(store, table):
-    with store.transaction() as transaction:
+    with store.write_batch() as transaction:
         transaction.table("t").insert(events())
 
 

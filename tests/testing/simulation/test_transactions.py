@@ -123,7 +123,7 @@ def purge_across_a_cut(monkeypatch):
 
 
 def shared_scan_despite_overlap(monkeypatch):
-    monkeypatch.setattr(validation._WrittenRanges, "overlap", lambda self, read: False)
+    monkeypatch.setattr(validation.WrittenRanges, "overlap", lambda self, read: False)
 
 
 def starved_of_votes(monkeypatch):

@@ -19,7 +19,7 @@ from crescando.engine.statement.partition import (
     position_of,
     position_rule,
 )
-from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
+from crescando.engine.statement.shape import ATOMIC, Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.row_access import RowReader, RowWriter, Values
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
@@ -157,6 +157,8 @@ class RowInsert:
                 added, positions = new[range_index]
             cell = n_ranges * owner + range_index
             if self._rejects_duplicates and (place >= 0 or key in added):
+                if run[owner].step == ATOMIC:
+                    return None
                 duplicates.setdefault(cell, []).append(key)
                 continue
             affected[cell] += 1

@@ -7,7 +7,7 @@ NULL, which occurs in rejected keys, sorts first; NaN sorts last; strings sort b
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -25,6 +25,7 @@ class RowFailure:
     rank: tuple[Any, ...]
     key: tuple[Scalar, ...]
     cause: Cause
+    row: tuple[Scalar, ...] = ()
 
 
 class RowFailures:
@@ -34,8 +35,8 @@ class RowFailures:
         self.smallest: dict[int, RowFailure] = {}
         self.counts: dict[int, int] = {}
 
-    def add(self, buckets: I64, keys: Sequence[Value], causes: Errors) -> None:
-        """Add failed rows, given the bucket, key columns and cause of each."""
+    def add(self, buckets: I64, keys: Sequence[Value], causes: Errors, others: Sequence[Value] = ()) -> None:
+        """Add failed rows, given the bucket, key columns and cause of each, and any columns to report."""
         columns: list[Any] = [causes]
         for value in reversed(keys):
             columns.append(value.keys())
@@ -49,7 +50,10 @@ class RowFailures:
         for start, count in zip(starts.tolist(), counts.tolist(), strict=True):
             row, bucket = int(order[start]), int(ordered[start])
             self.counts[bucket] = self.counts.get(bucket, 0) + count
-            self._keep_smallest(bucket, failure_of(keys, row, Cause(int(causes[row]))))
+            failure = failure_of(keys, row, Cause(int(causes[row])))
+            if others:
+                failure = replace(failure, row=failure_of(others, row, failure.cause).key)
+            self._keep_smallest(bucket, failure)
 
     def merge(self, other: RowFailures) -> None:
         """Merge another set of failures."""

@@ -12,6 +12,7 @@ from functools import partial
 
 import numpy as np
 
+from crescando.engine.atomic_writes import checked_columns
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import RowFrame
@@ -50,7 +51,8 @@ class WriteReport:
         bad = errors.nonzero()[0]
         keys = [block.take(key, rows[bad]) for key in self._table.declared_ids]
         order, range_indexes = np.full(len(bad), self._order), np.full(len(bad), block.segment.range_index)
-        self._tally.rejected(order, range_indexes, keys, errors[bad])
+        checked = [block.take(each, rows[bad]) for each in checked_columns(self._group.plan.shape)]
+        self._tally.rejected(order, range_indexes, keys, errors[bad], checked)
         kept: I64 = (errors == 0).nonzero()[0]
         return kept
 

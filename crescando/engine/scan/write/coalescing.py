@@ -131,7 +131,10 @@ def is_worth_coalescing(writes: RowEvents) -> bool:
 
 
 class Coalescer:
-    """Finds and applies the runs of one replay window. `n_left` counts the writes not yet coalesced."""
+    """Finds and applies the runs of one replay window. `n_left` counts the writes not yet coalesced.
+
+    `width` is the number of time steps per operation.
+    """
 
     def __init__(
         self,
@@ -141,7 +144,9 @@ class Coalescer:
         inserts: Mapping[int, InsertRows],
         writer: RowWriter,
         evaluator: Evaluator,
+        width: int,
     ) -> None:
+        self._width = width
         self._table = table
         self._images = images
         self._groups = groups
@@ -160,6 +165,8 @@ class Coalescer:
         """
         self._writes = writes
         eligible = self._can_coalesce[writes.group] & (writes.error == 0)
+        if (is_failing := self._writer.is_failing) is not None:
+            eligible &= ~is_failing[writes.time // self._width]
         if not with_targets:
             eligible[self._images.is_insert_target[writes.image]] = False
         breaks = ~eligible

@@ -78,6 +78,8 @@ class InsertRows:
         The key slot of each valid row; filled in by `KeySlots`.
     reserved : ndarray of bool, or None
         The rows that cannot be created because a sealed load reserves their key; None if there are none.
+    is_repeated : ndarray of bool, or None
+        The rows whose key an earlier row of their operation has; filled in by the replay if there are any.
     """
 
     group: ShapeGroup
@@ -89,6 +91,7 @@ class InsertRows:
     missing_not_null: bool
     slot: I64
     reserved: Mask | None = None
+    is_repeated: Mask | None = None
 
 
 def prepare_inserts(group: ShapeGroup, table: ScanTable, ranges: Sequence[KeyRange]) -> InsertRows:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 import numpy as np
 
@@ -171,11 +172,9 @@ class DirtyMatches:
             moved = [(images + first, operations, errors) for images, operations, errors in chunks]
             self._chunks.setdefault(index, []).extend(moved)
 
+    @cached_property
     def counts(self) -> I64:
-        """Return the number of matches by batch index, from which the replay decides how to split the batch.
-
-        Call once, after the scan: a second call would count the kept matches twice.
-        """
+        """After the scan, the number of matches by batch index, by which the replay sizes its windows."""
         for index, chunks in self._chunks.items():
             self._count(index, np.concatenate([operations for _, operations, _ in chunks]))
         return self._counts

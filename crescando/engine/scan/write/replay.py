@@ -93,6 +93,8 @@ class WriteReplay:
         The image of each key slot.
     matches : DirtyMatches
         The scan's matches on the stored values.
+    collectors : Collectors or None
+        None to replay only the writes.
     """
 
     def __init__(
@@ -104,7 +106,7 @@ class WriteReplay:
         slot_images: I64,
         rematch: Rematch,
         matches: DirtyMatches,
-        collectors: Collectors,
+        collectors: Collectors | None,
         writer: RowWriter,
         evaluator: Evaluator,
     ) -> None:
@@ -113,7 +115,11 @@ class WriteReplay:
         self._groups = groups
         self._inserts = inserts
         self._rematch = rematch
-        self._matching = [index for index in range(len(groups)) if index not in inserts]
+        self._matching = [
+            index
+            for index, group in enumerate(groups)
+            if index not in inserts and (collectors is not None or not group.plan.is_read)
+        ]
         self._matches = matches
         self._collectors = collectors
         self._writer = writer
@@ -159,14 +165,17 @@ class WriteReplay:
         for index, rows in self._inserts.items():
             indices = (rows.error == 0).nonzero()[0]
             time = rows.group.order[rows.operation[indices]] * self._width + occurrences[index]
+            if occurrences[index].any():
+                rows.is_repeated = np.zeros(len(rows.error), np.bool_)
+                rows.is_repeated[indices] = occurrences[index] > 0
             parts.append((slot_images[rows.slot[indices]], time, index, indices, None))
         return join_events(parts, self._span)
 
-    def run(self, pairs_per_operation: I64) -> None:
-        """Replay the batch. The scan's match counts by batch index are used to size the windows."""
-        for start, stop in self._windows(pairs_per_operation):
-            active = np.arange(self._images.n_rows)
-            self._advance(start, stop, active, np.full(len(active), start * self._width - 1))
+    def run(self, first: int, end: int) -> None:
+        """Replay the operations at batch indices ``first:end``, after all earlier ones."""
+        for low, high in self._windows(self._matches.counts[first:end]):
+            start, active = first + low, np.arange(self._images.n_rows)
+            self._advance(start, first + high, active, np.full(len(active), start * self._width - 1))
         self._flush_reads()
 
     def _windows(self, pairs_per_operation: I64) -> Iterator[tuple[int, int]]:
@@ -202,7 +211,13 @@ class WriteReplay:
         is_static = not any(self._is_dynamic[index] for index in window.groups)
         if is_static and self._writer.recorder is None and is_worth_coalescing(writes):
             coalescer = Coalescer(
-                self._table, self._images, self._groups, self._inserts, self._writer, self._evaluator
+                self._table,
+                self._images,
+                self._groups,
+                self._inserts,
+                self._writer,
+                self._evaluator,
+                self._width,
             )
             coalescer.begin(writes, with_targets=is_stable)
             reads = merge(static_reads, dynamic[1])
@@ -423,6 +438,8 @@ class WriteReplay:
 
     def _flush_reads(self) -> None:
         """Pass the buffered reads to their collectors, and release the row versions."""
+        if self._collectors is None:
+            return
         for index, chunks in self._reads.items():
             copies, operations, errors = (np.concatenate(column) for column in zip(*chunks, strict=True))
             self._collectors.add(index, self._versions, copies, operations, errors)

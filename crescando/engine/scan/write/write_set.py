@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -55,6 +55,21 @@ class DirtyRows:
             found.append((slice(start, start + len(rows)), segment, rows))
             start += len(rows)
         return found
+
+
+class ImageState(NamedTuple):
+    """What writes change in `RowImages`."""
+
+    data: dict[int, NDArray[Any]]
+    valid: dict[int, Mask]
+    written: dict[int, Mask]
+    gathered: set[int]
+    alive: Mask
+
+    def copy(self) -> ImageState:
+        """Return a state that shares nothing with this one."""
+        data, valid, written = ({key: x.copy() for key, x in each.items()} for each in self[:3])
+        return ImageState(data, valid, written, set(self.gathered), self.alive.copy())
 
 
 class RowImages:
@@ -147,6 +162,14 @@ class RowImages:
         """Write NULL into a column of ascending images."""
         self._target(column_id, images)
         self._mask(column_id)[images] = False
+
+    def save(self) -> ImageState:
+        """Return the current state, for `restore`."""
+        return ImageState(self._data, self._valid, self._written, self._gathered, self.alive).copy()
+
+    def restore(self, state: ImageState) -> None:
+        """Undo the writes since a call of `save`."""
+        self._data, self._valid, self._written, self._gathered, self.alive = state.copy()
 
     def write_back(self) -> None:
         """Apply the final state of the images to the table: updates, then deletes, then inserts."""

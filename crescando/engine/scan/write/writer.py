@@ -4,7 +4,7 @@ Invariants:
 
 - A write's effect on a row depends only on that row and that write.
 - If the predicate, an assignment, a conversion or a constraint fails on a row, that row is rejected and keeps
-  *all* its values. The write still applies to its other rows.
+  *all* its values. The write still applies to its other rows, unless `rehearsal` takes it to be failing.
 - Counts are kept per key range, so that any replica can report any of its ranges.
 """
 
@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.engine.atomic_writes import checked_columns
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.casts import convert, domain_errors
 from crescando.engine.expressions.evaluate import evaluate, null_error
@@ -63,10 +64,18 @@ class WriteTally:
         """Count the rows that one write has affected in one key range."""
         self._affected_in.append((order * self._n_ranges + range_index, n_rows))
 
-    def rejected(self, order: I64, range_indexes: I64, keys: list[Value], causes: Errors) -> None:
-        """Count one rejected row for each such pair, given its key and cause."""
+    def rejected(
+        self, order: I64, range_indexes: I64, keys: list[Value], causes: Errors, checked: Sequence[Value] = ()
+    ) -> None:
+        """Count one rejected row for each such pair, given its key, cause and `checked_columns`."""
         if len(order):
-            self._failures.add(order * self._n_ranges + range_indexes, keys, causes)
+            self._failures.add(order * self._n_ranges + range_indexes, keys, causes, checked)
+
+    def rejecting(self) -> Mask:
+        """Return by batch index whether an operation has rejected a row."""
+        found = np.zeros(self._n_operations, np.bool_)
+        found[[cell // self._n_ranges for cell in self._failures.counts]] = True
+        return found
 
     def written(self, group: ShapeGroup) -> Written:
         """Return the outcome of a group's writes for every key range. Nothing may be counted afterwards."""
@@ -109,7 +118,7 @@ class WriteTally:
         failure, range_index = self._failures.smallest.get(cell), cell % self._n_ranges
         if failure is None:
             return Remark(write, range_index, 0, None, returned)
-        rejection = Rejection(failure.key, failure.cause.message)
+        rejection = Rejection(failure.key, failure.cause.message, failure.row)
         return Remark(write, range_index, self._failures.counts[cell], rejection, returned)
 
 
@@ -140,7 +149,10 @@ def assigned_values(
 
 
 class RowWriter:
-    """Applies writes to the row images of one batch; `recorder`, if given, captures every change."""
+    """Applies writes to the row images of one batch; `recorder`, if given, captures every change.
+
+    The operations that `is_failing` marks by batch index count their rejected rows, and store no others.
+    """
 
     def __init__(
         self,
@@ -149,45 +161,56 @@ class RowWriter:
         tally: WriteTally,
         evaluator: Evaluator,
         recorder: ChangeRecorder | None = None,
+        is_failing: Mask | None = None,
     ) -> None:
         self.recorder = recorder
+        self.tally = tally
+        self.is_failing = is_failing
         self._table = table
         self._images = images
-        self._tally = tally
         self._evaluator = evaluator
 
     def reject(self, group: ShapeGroup, images: I64, operations: I64, causes: Errors) -> None:
         """Count images as rejected by operations of a group."""
         keys = [self._images.column(key).take(images) for key in self._table.declared_ids]
-        self._tally.rejected(group.order[operations], self._images.range_index[images], keys, causes)
+        checked = [self._images.column(each).take(images) for each in checked_columns(group.plan.shape)]
+        self.tally.rejected(group.order[operations], self._images.range_index[images], keys, causes, checked)
+
+    def _accept(self, group: ShapeGroup, images: I64, operations: I64, causes: Errors | None) -> I64 | None:
+        """Reject the images that have a cause. Return the indices of those to write, or None for all."""
+        is_left_out = None if self.is_failing is None else self.is_failing[group.order[operations]]
+        if causes is not None and causes.any():
+            bad = causes.nonzero()[0]
+            self.reject(group, images[bad], operations[bad], causes[bad])
+            is_left_out = causes != 0 if is_left_out is None else is_left_out | (causes != 0)
+        return None if is_left_out is None or not is_left_out.any() else (~is_left_out).nonzero()[0]
 
     def apply(self, group: ShapeGroup, images: I64, operations: I64) -> None:
         """Update or delete images, each by one operation; no image occurs twice."""
         if group.plan.shape.kind is Kind.DELETE:
+            if (kept := self._accept(group, images, operations, None)) is not None:
+                images, operations = images[kept], operations[kept]
             self._after_write(
                 group, images, operations, self._before_write(group, images, True), exists_after=False
             )
             self._images.alive[images] = False
-            self._tally.affected(group.order[operations], self._images.range_index[images])
+            self.tally.affected(group.order[operations], self._images.range_index[images])
             return
         frame = RowFrame(self._images, group.constants, images, operations, self._evaluator)
         values, error = assigned_values(self._table, group.plan.shape, frame)
-        if error is not None and error.any():
-            bad = error.nonzero()[0]
-            self.reject(group, images[bad], operations[bad], error[bad])
-            kept = (error == 0).nonzero()[0]
+        if (kept := self._accept(group, images, operations, error)) is not None:
             images, operations = images[kept], operations[kept]
             values = {column: value.take(kept) for column, value in values.items()}
         before = self._before_write(group, images, True)
         self._store(values, images)
         self._after_write(group, images, operations, before)
-        self._tally.affected(group.order[operations], self._images.range_index[images])
+        self.tally.affected(group.order[operations], self._images.range_index[images])
 
     def _before_write(self, group: ShapeGroup, images: I64, exists: Mask | bool) -> dict[int, Value]:
         """Capture images before a write, and return the old values that its RETURNING clause needs."""
         if self.recorder is not None:
             self.recorder.before(self._images, images, exists)
-        kept = self._tally.returned(group)
+        kept = self.tally.returned(group)
         return {} if kept is None else kept.outputs_from(self._images, images, exists, is_before=True)
 
     def _after_write(
@@ -204,14 +227,14 @@ class RowWriter:
             positions, order = group.members.position[operations], group.order[operations]
             range_indexes = self._images.range_index[images]
             self.recorder.after(self._images, images, exists_after, positions, order, range_indexes)
-        kept = self._tally.returned(group)
+        kept = self.tally.returned(group)
         if kept is not None:
             after = kept.outputs_from(self._images, images, exists_after, is_before=False)
-            kept.add(self._tally.cells(group, operations, self._images.range_index[images]), before, after)
+            kept.add(self.tally.cells(group, operations, self._images.range_index[images]), before, after)
 
     def count(self, order: I64, range_indexes: I64) -> None:
         """Count affected rows that were written elsewhere, by coalescing; see `WriteTally.affected`."""
-        self._tally.affected(order, range_indexes)
+        self.tally.affected(order, range_indexes)
 
     def _store(self, values: dict[int, Value], images: I64) -> None:
         if len(images) == 0:
@@ -228,14 +251,15 @@ class RowWriter:
         causes = np.zeros(len(images), np.uint8)
         if group.plan.shape.kind is Kind.INSERT:
             causes[alive] = Cause.DUPLICATE_KEY
+            if self.is_failing is not None and rows.is_repeated is not None:
+                # A failing insert has not stored the earlier row with that key.
+                is_failing = self.is_failing[group.order[operations]]
+                causes[is_failing & rows.is_repeated[indices]] = Cause.DUPLICATE_KEY
         elif rows.missing_not_null:
             causes[~alive] = Cause.NULL_VALUE
         if rows.reserved is not None:
             causes[~alive & rows.reserved[indices] & (causes == 0)] = Cause.RESERVED_KEY
-        if causes.any():
-            bad = causes.nonzero()[0]
-            self.reject(group, images[bad], operations[bad], causes[bad])
-            kept = (causes == 0).nonzero()[0]
+        if (kept := self._accept(group, images, operations, causes)) is not None:
             images, indices, operations, alive = images[kept], indices[kept], operations[kept], alive[kept]
         values = rows.values
         before = self._before_write(group, images, alive)
@@ -249,4 +273,4 @@ class RowWriter:
         self._store({column: values[column].take(indices) for column in values if column not in keys}, images)
         self._images.alive[images] = True
         self._after_write(group, images, operations, before)
-        self._tally.affected(group.order[operations], self._images.range_index[images])
+        self.tally.affected(group.order[operations], self._images.range_index[images])

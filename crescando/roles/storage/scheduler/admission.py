@@ -24,6 +24,7 @@ import msgspec
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.roles.storage.pending_commits import PendingCommit
 from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, OperationBatch
 from crescando.roles.storage.scheduler.budget import (
     TARGET_FACTOR_MAX,
@@ -32,7 +33,6 @@ from crescando.roles.storage.scheduler.budget import (
     ScanCost,
     Weights,
 )
-from crescando.roles.storage.validation import PendingCommit
 from crescando.types import ProcessId
 
 C = TypeVar("C")

@@ -170,7 +170,6 @@ def main(number: int, control: int, clients: int, counts: int) -> int:
             tls=os.fsdecode(address.tls),
             client=address.client,
             transport=address.transport,
-            atomic_statements=True,
         ) as store:
             server = WorkerServer(store, start, number, Counts(counts), socket.socket(fileno=clients))
             stop = service.Stop()
