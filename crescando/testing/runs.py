@@ -13,6 +13,7 @@ from crescando.testing.harness.verdict import Verdict
 from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
+from crescando.testing.simulation.atomic_writes import ATOMIC_SITUATIONS, run_atomic_seed
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS, run_constraint_seed
 from crescando.testing.simulation.elastic import (
@@ -105,6 +106,7 @@ WORLDS: dict[str, WorldSpec] = {
     "transactions": WorldSpec(
         run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS
     ),
+    "atomic-writes": WorldSpec(run_atomic_seed, draw_transaction_faults, TRANSACTION_KINDS, ATOMIC_SITUATIONS),
     "constraints": WorldSpec(
         run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),

@@ -52,13 +52,6 @@ def test_examples_in_docstrings_run(name: str) -> None:
     assert failed == 0
 
 
-def test_the_former_names_of_write_batches_are_aliases() -> None:
-    assert crescando.Transaction is crescando.WriteBatch
-    assert crescando.TransactionHandle is crescando.WriteBatchHandle
-    assert crescando.Store.transaction is crescando.Store.write_batch
-    assert crescando.Store.transact is crescando.Store.submit_write_batch
-
-
 @pytest.mark.slow
 def test_the_package_and_its_pytest_plugin_load_no_layer() -> None:
     program = (

@@ -20,7 +20,7 @@ Point = tuple[int, int]
 """The number of restarts so far and a log position; positions can repeat after a restart."""
 
 READS = ("select", "count", "sum", "top", "page")
-DUPLICATE = "duplicate key"
+DUPLICATE, OVERFLOW = "duplicate key", "overflow"
 UNSEEN = "no result"
 
 
@@ -52,6 +52,10 @@ class Attempt:
     """Set if it ended without a write in the log. It must then be serializable at one of these points."""
     follows: Attempt | None = None
     """An attempt that had completed before this one began, and that it must therefore see."""
+    is_atomic: bool = False
+    """Whether the failure of one statement undoes the others."""
+    is_rejected: bool | None = None
+    """Whether that has happened, if it is known."""
 
     @property
     def is_read_only(self) -> bool:
@@ -89,12 +93,15 @@ def execute(state: State, statement: ModelStatement) -> object:
         case "insert" | "upsert":
             state[table, equals] = (equals, v, g)
             return 1
+    new_values: dict[str, Callable[[int], int]] = {"add": v.__add__, "scale": v.__mul__}
+    if verb in new_values and any(new_values[verb](row[1]) >= 1 << 63 for row in rows):
+        return OVERFLOW
     for key, old_v, old_g in rows:
         if verb == "delete":
             del state[table, key]
         elif verb != "count":
-            new = {"set": (v, old_g), "add": (old_v + v, old_g), "move": (old_v, g)}[verb]
-            state[table, key] = (key, *new)
+            new_v = new_values[verb](old_v) if verb in new_values else v if verb == "set" else old_v
+            state[table, key] = (key, new_v, g if verb == "move" else old_g)
     return len(rows)
 
 
@@ -143,15 +150,17 @@ def check_serial(attempts: Iterable[Attempt], views: Iterable[TableView]) -> Vio
 
 
 def _replay(state: State, attempt: Attempt) -> tuple[State, str]:
-    saved = state
+    saved, before = state, dict(state)
     for statement, result in attempt.results:
         if statement.verb in ("savepoint", "rollback"):
             state, saved = dict(state if statement.verb == "savepoint" else saved), state
             continue
         expected = execute(state, statement)
+        if attempt.is_atomic and expected in (DUPLICATE, OVERFLOW):
+            return before, f"{statement} should fail: {expected}" if attempt.is_rejected is False else ""
         if result not in (expected, UNSEEN):
             return state, f"{statement} returned {result}, not {expected}"
-    return state, ""
+    return state, "it failed without a cause" if attempt.is_rejected else ""
 
 
 def _rows(state: State, table: str, where: Callable[[Row], bool]) -> list[Row]:

@@ -67,7 +67,7 @@ class WriterApplication:
 
     async def run(self) -> None:
         """Work until the run ends and one more transaction has committed."""
-        await _wait_for_tables(self._session)
+        await wait_for_tables(self._session)
         while not self._history.is_ending:
             await self._rng.choices([self._transaction, self._report, self._single_statement], (5, 2, 3))[0]()
             await asyncio.sleep(self._rng.choice((0.0, self._rng.expovariate(0.5 / PAUSE_S))))
@@ -195,7 +195,8 @@ WRITES = ("insert", "upsert", "upsert", "set", "add", "add", "move", "delete")
 """Kinds of write, weighted by repetition. ``set`` and ``add`` change ``v``; ``move`` changes ``g``."""
 
 
-async def _wait_for_tables(session: Session) -> None:
+async def wait_for_tables(session: Session) -> None:
+    """Wait until the `TABLES` exist."""
     while True:
         with suppress(OperationError):
             if await session.tables_nowait() == TABLES:
@@ -251,7 +252,7 @@ class Mirror:
 
     async def run(self, connection: SimulatedBackend, session: Session) -> None:
         """Follow the table for as long as the process lives."""
-        await _wait_for_tables(session)
+        await wait_for_tables(session)
         table = session.table(self._table)
         async for batch in table.subscribe(self._where, keep=self._keep, after=self._token):
             if batch.is_snapshot:

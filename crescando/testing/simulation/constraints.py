@@ -85,7 +85,7 @@ class _Application:
         self._rng = random.Random(connection.rng.random())
         self._session: Session = connection.session(lambda _: None, TIMEOUT_S)
 
-    async def _wait_for_tables(self) -> None:
+    async def wait_for_tables(self) -> None:
         while True:
             with suppress(OperationError):
                 if set(await self._session.tables_nowait()) == set(NAMES):
@@ -94,7 +94,7 @@ class _Application:
 
     async def write(self) -> None:
         """Write until the run ends."""
-        await self._wait_for_tables()
+        await self.wait_for_tables()
         kinds: dict[str, Callable[[int], Awaitable[object]]] = {
             "writes": lambda tag: self._statement(self._session, tag),
             "transactions": self._transaction,
@@ -201,7 +201,7 @@ class _Application:
 
     async def alter(self) -> None:
         """Run DDL until the run ends."""
-        await self._wait_for_tables()
+        await self.wait_for_tables()
         while True:
             await asyncio.sleep(self._rng.uniform(0, 8 * PAUSE_S))
             if self._findings.is_ending:
@@ -251,7 +251,7 @@ class _Application:
 
     async def audit(self) -> None:
         """Check snapshots until the run has ended and one more has been read."""
-        await self._wait_for_tables()
+        await self.wait_for_tables()
         is_done = False
         while not is_done:
             is_last = self._findings.is_ending

@@ -64,9 +64,12 @@ def _draw_spec(seed: int, rng: random.Random) -> ClusterSpec:
 class SessionRun:
     """One seed of a world whose `APPLICATIONS` restart after a crash; subclasses launch and judge them."""
 
+    needs_scan_engine = False
+
     def __init__(self, seed: int) -> None:
         self._rng = rng = random.Random(f"{seed}/transactions")
-        engine: Callable[[], Engine] = partial(ScanEngine, block_rows=8) if seed % 3 == 0 else KvEngine
+        is_scanning = self.needs_scan_engine or seed % 3 == 0
+        engine: Callable[[], Engine] = partial(ScanEngine, block_rows=8) if is_scanning else KvEngine
         restarts = any(fault.kind == "power_failure" for fault in draw_transaction_faults(seed))
         self.world = world = SessionCluster(
             seed, engine=engine, spec=_draw_spec(seed, rng), is_durable=rng.random() < 0.2 or restarts

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -33,10 +34,12 @@ TRANSACTION_SITUATIONS = ("commits", "aborts", "snapshots", "savepoints", "batch
 
 def run_transaction_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
     """Run one seed, under its own fault schedule or the given one."""
-    return _TransactionRun(seed).verdict(faults)
+    return TransactionRun(seed).verdict(faults)
 
 
-class _TransactionRun(SessionRun):
+class TransactionRun(SessionRun):
+    """Writers and mirrors on the `TABLES`, whose observations are compared with a serial replay."""
+
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self._history = Observations()
@@ -55,10 +58,13 @@ class _TransactionRun(SessionRun):
                 if is_disjoint(self.world.seed)
                 else slice(None)
             )
-            connection.loop.spawn(WriterApplication(connection, self._history, KEYS[own], GROUPS[own]).run())
+            connection.loop.spawn(self._writer(connection, KEYS[own], GROUPS[own]))
         session = connection.session(lambda _: None, TIMEOUT_S)
         for mirror in self._mirrors[name]:
             connection.loop.spawn(mirror.run(connection, session))
+
+    def _writer(self, connection: SimulatedBackend, keys: Sequence[int], groups: Sequence[int]) -> Any:
+        return WriterApplication(connection, self._history, keys, groups).run()
 
     def execute(self, faults: Sequence[Fault]) -> Violations:
         world, history = self.world, self._history
