@@ -64,9 +64,9 @@ def write(store):
         block.table("accounts").update("k = 'ann'", "n = n - 30")
         block.table("accounts").update("upper(k) LIKE 'B%'", "n = n + 30")
         block.table("events").insert({"k": [1, 2]})
-    block.handle.result()
     accounts.delete("k IN ('cy', 'nobody')", returning="*").result()
-    accounts.insert([("ann", 0), ("dan", 7)]).result(check=False)
+    with store.subsession(atomic_statements=False) as skipping:  # The log must hold a partial write.
+        skipping.table("accounts").insert([("ann", 0), ("dan", 7)]).result(check=False)
     accounts.upsert([("dan", 8)]).result()
     store.drop_table("dropped")
     stage(store, store.begin_load("events", job="unfinished"), 0, {"k": [9]})
