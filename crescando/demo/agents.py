@@ -15,9 +15,9 @@ from typing import Any
 
 from crescando import Session
 from crescando.demo.operations import Operation, is_read
-from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
 from crescando.demo.statements import submit
-from crescando.errors import OperationError, ReadLostError
+from crescando.errors import OperationError, ReadLostError, RowsRejectedError
 
 WINDOW = 128
 """Maximum operations in flight per agent; large enough for a few agents to fill a shared scan."""
@@ -89,14 +89,16 @@ class Agent(threading.Thread):
             self._collect(self._pending.popleft())
 
     def _collect(self, pending: _PendingOperation) -> None:
-        outcome: ReadResult | WriteCounts | NoResult
+        outcome: ReadResult | WriteCounts | FailedWrite | NoResult
         try:
             if is_read(pending.operation):
                 answer = pending.handle.result(OUTCOME_TIMEOUT_S)
                 outcome = ReadResult(answer.position, answer)
             else:
-                result = pending.handle.result(OUTCOME_TIMEOUT_S, check=False)
-                outcome = WriteCounts(result.position, result.affected, result.rejected)
+                result = pending.handle.result(OUTCOME_TIMEOUT_S)
+                outcome = WriteCounts(result.position, result.affected)
+        except RowsRejectedError as error:
+            outcome = FailedWrite(error.rejected)
         except ReadLostError:
             if pending.n_attempts < ATTEMPTS_MAX:
                 # The read had no result, so resubmit it under a new sequence number.

@@ -6,15 +6,18 @@ Expected values come from the SQLite replay in `crescando.demo.replay`. Violatio
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
-from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import attrgetter
 from typing import Any, cast
 
 from crescando.demo.flights import Row
 from crescando.demo.operations import Key, is_read
-from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
 from crescando.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
@@ -166,15 +169,16 @@ def check_answers(
         if isinstance(record.outcome, NoResult):
             summary.unanswered += 1
             summary.add_message("unanswered", f"{record.operation}: {record.outcome.reason}")
-        else:
-            known.append((record.outcome.position, record))
+        elif record.position is not None:
+            known.append((record.position, record))
     known.sort(key=lambda pair: pair[0])
-    unknown = [each for each in records if each.position is None and not is_read(each.operation)]
+    unknown = [each for each in records if isinstance(each.outcome, NoResult) and not is_read(each.operation)]
     summary.unknown_writes = len(unknown)
-    if unknown:
-        certain = min(_previous_write(each, known) for each in unknown)
-        known = [(position, record) for position, record in known if position <= certain]
+    certain = min((_previous_write(each, known) for each in unknown), default=math.inf)
+    known = [(position, record) for position, record in known if position <= certain]
     passed = _passed_reads(known)
+    failures = _FailureCheck((each for each in _failures(records) if each.before <= certain), replay, summary)
+    failures.try_after(-1)
     for position, record in known:
         reads = passed.get(position, [])
         before = [_rows_now(replay, each, position) for each in reads]
@@ -185,10 +189,69 @@ def check_answers(
         if not _matches(record, expected, plain_rows):
             summary.answers_differ += 1
             summary.add_message("answer", _difference(record, expected, plain_rows))
+        if not is_read(record.operation):
+            failures.try_after(position)
         summary.n_checked += 1
         if summary.n_checked % 256 == 0:
             on_checked(summary.n_checked)
+    failures.finish()
     on_checked(summary.n_checked)
+
+
+@dataclass(frozen=True, slots=True)
+class _Failure:
+    """A failed write, with the log positions between which its session's order places it."""
+
+    record: OperationRecord
+    after: int
+    before: float
+
+
+def _failures(records: Iterable[OperationRecord]) -> Iterator[_Failure]:
+    """Place each failed write between its session's previous write and its next operation."""
+    for _, own in groupby(sorted(records, key=attrgetter("agent", "sequence")), attrgetter("agent")):
+        last_write = -1
+        failed: list[OperationRecord] = []
+        for record in own:
+            if isinstance(record.outcome, FailedWrite):
+                failed.append(record)
+            elif record.position is not None:
+                yield from (_Failure(each, last_write, record.position) for each in failed)
+                failed = []
+                if not is_read(record.operation):
+                    last_write = record.position
+        yield from (_Failure(each, last_write, math.inf) for each in failed)
+
+
+class _FailureCheck:
+    """Checks that SQLite rejects as many rows of each failed write, at some position that it may have had."""
+
+    def __init__(self, failures: Iterable[_Failure], replay: SqliteReplay, summary: CheckSummary) -> None:
+        self._later = deque(sorted(failures, key=attrgetter("after")))
+        self._unexplained: list[_Failure] = []
+        self._replay = replay
+        self._summary = summary
+
+    def try_after(self, position: int) -> None:
+        """Try the failed writes that may have followed `position`, up to which SQLite has been replayed."""
+        while self._later and self._later[0].after <= position:
+            self._unexplained.append(self._later.popleft())
+            self._summary.n_checked += 1
+        self._unexplained = [
+            each
+            for each in self._unexplained
+            if position >= each.before
+            or each.record.outcome != FailedWrite(self._replay.n_rejected(each.record.operation))
+        ]
+
+    def finish(self) -> None:
+        """Report the failures that no position explains."""
+        for each in self._unexplained:
+            self._summary.answers_differ += 1
+            self._summary.add_message(
+                "answer",
+                f"after {each.after}, {each.record.operation}: SQLite does not confirm {each.record.outcome}",
+            )
 
 
 def _previous_write(write: OperationRecord, known: Iterable[tuple[int, OperationRecord]]) -> int:
@@ -225,8 +288,8 @@ def _matches(record: OperationRecord, expected: ExpectedRows | ExpectedCounts, p
     match record.outcome, expected:
         case ReadResult(answer=answer), ExpectedRows(rows):
             return Counter(plain_rows(answer)) == Counter(rows)
-        case WriteCounts(affected=affected, rejected=rejected), ExpectedCounts():
-            return (affected, rejected) == (expected.affected, expected.rejected)
+        case WriteCounts(affected=affected), ExpectedCounts():
+            return (affected, 0) == (expected.affected, expected.rejected)
     return False
 
 
@@ -238,10 +301,10 @@ def _difference(
         case ReadResult(answer=answer), ExpectedRows(rows):
             actual, wanted = Counter(plain_rows(answer)), Counter(rows)
             return f"{where}: missing {list(wanted - actual)[:3]}, unexpected {list(actual - wanted)[:3]}"
-        case WriteCounts(affected=affected, rejected=rejected), ExpectedCounts():
+        case WriteCounts(affected=affected), ExpectedCounts():
             return (
-                f"{where}: affected {affected} and rejected {rejected}, but SQLite reports "
-                f"{expected.affected} and {expected.rejected}"
+                f"{where}: affected {affected}, but SQLite affects {expected.affected} "
+                f"and rejects {expected.rejected}"
             )
     return f"{where}: {record.outcome} is not a valid result for this operation"
 

@@ -114,7 +114,7 @@ class DelayTail:
 
 @dataclass(frozen=True, slots=True)
 class Magnify:
-    """Multiply arrival delays; rows whose product does not fit 16 bits are rejected."""
+    """Multiply arrival delays. The write fails if a product does not fit 16 bits."""
 
     origin: str
     low: str
@@ -124,7 +124,7 @@ class Magnify:
 
 @dataclass(frozen=True, slots=True)
 class Divide:
-    """Set air time to distance / arrival delay. Rows with a zero delay are rejected."""
+    """Set air time to distance / arrival delay. The write fails if a delay is zero."""
 
     carrier: str
     low: str
@@ -162,7 +162,7 @@ class Purge:
 
 @dataclass(frozen=True, slots=True)
 class Insert:
-    """Insert flights. Rows with an existing key are rejected."""
+    """Insert flights. The write fails if one of their keys exists."""
 
     rows: tuple[Row, ...]
 

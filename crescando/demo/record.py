@@ -18,16 +18,22 @@ class ReadResult:
 
 @dataclass(frozen=True, slots=True)
 class WriteCounts:
-    """An acknowledged write's log position and row counts."""
+    """An acknowledged write's log position and row count."""
 
     position: int
     affected: int
+
+
+@dataclass(frozen=True, slots=True)
+class FailedWrite:
+    """A write that had no effect, because it rejected some rows. Its error reports no log position."""
+
     rejected: int
 
 
 @dataclass(frozen=True, slots=True)
 class NoResult:
-    """An operation that ended in an error instead of a result."""
+    """An operation whose outcome is unknown."""
 
     reason: str
 
@@ -47,11 +53,11 @@ class OperationRecord:
     agent: int
     sequence: int
     operation: Operation
-    outcome: ReadResult | WriteCounts | NoResult
+    outcome: ReadResult | WriteCounts | FailedWrite | NoResult
     latency_s: float
     n_attempts: int = 1
 
     @property
     def position(self) -> int | None:
         """The operation's log position, or None if it has no result."""
-        return None if isinstance(self.outcome, NoResult) else self.outcome.position
+        return None if isinstance(self.outcome, FailedWrite | NoResult) else self.outcome.position

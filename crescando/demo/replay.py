@@ -60,7 +60,7 @@ class ExpectedRows:
 
 @dataclass(frozen=True, slots=True)
 class ExpectedCounts:
-    """The expected row counts of a write."""
+    """The expected row counts of a write. One that rejects a row affects none."""
 
     affected: int
     rejected: int
@@ -104,6 +104,19 @@ class SqliteReplay:
                 return self._update(operation, position)
             case _:
                 return self._read(operation)
+
+    def n_rejected(self, write: Operation) -> int:
+        """Return the number of rows that a write would reject now, without executing it."""
+        match write:
+            case Insert(rows):
+                return self._n_existing(rows)
+            case DelayKey() | DelayTail() | Magnify() | Divide():
+                self._run("SAVEPOINT trial")
+                rejected = self._update(write, LOADED).rejected
+                self._run("ROLLBACK TO trial")
+                self._run("RELEASE trial")
+                return rejected
+        return 0
 
     def _read(self, operation: Operation) -> ExpectedRows:
         columns = ", ".join(SELECTED)
@@ -183,21 +196,24 @@ class SqliteReplay:
         (rejected,) = self._run(
             f"SELECT count(*) FROM flights WHERE ({where}) AND coalesce({fails}, 0)", values
         ).fetchone()
+        if rejected:
+            return ExpectedCounts(0, rejected)
         affected = self._run(
-            f"UPDATE flights SET {change}, writer = :writer WHERE ({where}) AND NOT coalesce({fails}, 0)",
-            {**values, "writer": position},
+            f"UPDATE flights SET {change}, writer = :writer WHERE {where}", {**values, "writer": position}
         ).rowcount
-        return ExpectedCounts(affected, rejected)
+        return ExpectedCounts(affected, 0)
+
+    def _n_existing(self, rows: tuple[Row, ...]) -> int:
+        keys = ({"hour": row[0], "carrier": row[1], "flight": row[2]} for row in rows)
+        return sum(len(self._run(f"SELECT 1 FROM flights WHERE {KEY_IS}", key).fetchall()) for key in keys)
 
     def _insert(self, rows: tuple[Row, ...], position: int) -> ExpectedCounts:
+        if rejected := self._n_existing(rows):
+            return ExpectedCounts(0, rejected)
         placeholders = ", ".join("?" * (len(NAMES) + 1))
-        written = sum(
-            self._run(
-                f"INSERT INTO flights VALUES ({placeholders}) ON CONFLICT DO NOTHING", (*row, position)
-            ).rowcount
-            for row in rows
-        )
-        return ExpectedCounts(written, len(rows) - written)
+        for row in rows:
+            self._run(f"INSERT INTO flights VALUES ({placeholders})", (*row, position))
+        return ExpectedCounts(len(rows), 0)
 
     def _upsert(self, rows: tuple[Row, ...], position: int) -> ExpectedCounts:
         placeholders = ", ".join("?" * (len(NAMES) + 1))

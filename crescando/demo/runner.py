@@ -209,10 +209,8 @@ def _load(store: Any, flights: Flights, progress: ProgressReporter) -> tuple[int
     store.create_table(table_schema())
     result = store.table(TABLE).insert(to_columns(flights)).result(LOAD_TIMEOUT_S)
     progress.update(result.affected)
-    if (result.affected, result.rejected) != (len(flights), 0):
-        raise InvariantError(
-            f"{result.affected} of {len(flights)} flights were written, {result.rejected} rejected"
-        )
+    if result.affected != len(flights):
+        raise InvariantError(f"{result.affected} of {len(flights)} flights were written")
     positions: tuple[int, ...] = result.positions
     return positions
 

@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando.demo.workload import TIME_FORMAT
-from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError
+from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError, RowsRejectedError
 from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, ProcessId
@@ -162,7 +162,7 @@ class FakeHandle:
         self._store = store
         self._outcome = outcome
 
-    def result(self, timeout_s: float | None = None, *, check: bool = True) -> Any:
+    def result(self, timeout_s: float | None = None) -> Any:
         self._store.taken()
         if isinstance(self._outcome, Exception):
             raise self._outcome
@@ -222,8 +222,8 @@ class FakeTable:
             count = f"SELECT count(*) FROM flights WHERE ({text}) AND ({fails})"
             (rejected,) = self._store.run(count, [*values, *checked]).fetchone()
             self._store.run("SAVEPOINT here")
-            change = f"UPDATE flights SET {', '.join(parts)} WHERE ({text}) AND NOT ({fails})"
-            affected = self._store.run(change, [*changed, *values, *checked]).rowcount
+            change = f"UPDATE flights SET {', '.join(parts)} WHERE {text}"
+            affected = 0 if rejected else self._store.run(change, [*changed, *values]).rowcount
             if affected and self._faults.take("lost_updates"):
                 self._store.run("ROLLBACK TO here")
             self._store.run("RELEASE here")
@@ -252,18 +252,24 @@ class FakeTable:
         with self._store.lock:
             position = self._store.next_position(is_write=True)
             is_lost = len(tuples) < 10 and self._faults.take("lost_inserts")
+            self._store.run("SAVEPOINT here")
             added = [] if is_lost else [self._store.run(text, row).rowcount for row in tuples]
             affected = len(tuples) if is_lost else sum(added)
+            if affected < len(tuples):
+                self._store.run("ROLLBACK TO here")
+            self._store.run("RELEASE here")
         return self._written(position, affected, len(tuples) - affected)
 
     def _written(self, position: int, affected: int, rejected: int) -> FakeHandle:
+        if rejected:
+            return FakeHandle(self._store, RowsRejectedError(0, rejected, (), "a row has failed"))
         if self._store.is_working and self._faults.take("no_outcome"):
             return FakeHandle(self._store, LostError("every owner is gone"))
         if self._store.is_working and self._faults.take("wrong_counts"):
             affected += 1
         return FakeHandle(
             self._store,
-            SimpleNamespace(position=position, affected=affected, rejected=rejected, positions=(position,)),
+            SimpleNamespace(position=position, affected=affected, positions=(position,)),
         )
 
 

@@ -13,7 +13,7 @@ from crescando.demo.checker import (
     check_ring,
 )
 from crescando.demo.operations import Operation, Purge, ReadTail
-from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
 from crescando.demo.replay import ExpectedCounts, ExpectedRows
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
@@ -28,7 +28,7 @@ def faults_of(*told: tuple[str, int], agent: int = 0, moved_max: int = 0) -> int
             agent,
             sequence,
             READ if kind == "read" else WRITE,
-            ReadResult(position, None) if kind == "read" else WriteCounts(position, 0, 0),
+            ReadResult(position, None) if kind == "read" else WriteCounts(position, 0),
             0.001,
         )
         for sequence, (kind, position) in enumerate(told)
@@ -88,12 +88,38 @@ def test_read_sent_again_may_follow_only_writes_that_keep_its_result(left, n_fau
 
     records = [
         OperationRecord(0, 0, READ, ReadResult(9, left), 0.001),
-        OperationRecord(0, 1, WRITE, WriteCounts(5, 1, 0), 0.001),
+        OperationRecord(0, 1, WRITE, WriteCounts(5, 1), 0.001),
     ]
     verdict = CheckSummary()
     check_order(records, verdict, moved_max=1)
     check_answers(records, Replay(), list, verdict)
     assert (verdict.order_faults, verdict.answers_differ) == (n_faults, 0)
+
+
+@pytest.mark.parametrize(("fails_after", "n_different"), [(1, 1), (3, 0), (5, 0), (9, 1)])
+def test_a_failed_write_must_fail_between_its_neighbours_in_the_session(fails_after, n_different) -> None:
+    class Replay:
+        position = -1
+
+        def execute(self, operation, position):
+            self.position = position
+            return ExpectedCounts(1, 0)
+
+        def n_rejected(self, write):
+            return 2 if self.position == fails_after else 1
+
+    sessions = (
+        [WriteCounts(3, 1), FailedWrite(2), WriteCounts(7, 1)],
+        [WriteCounts(at, 1) for at in (1, 5, 9)],
+    )
+    records = [
+        OperationRecord(agent, sequence, WRITE, outcome, 0.001)
+        for agent, outcomes in enumerate(sessions)
+        for sequence, outcome in enumerate(outcomes)
+    ]
+    verdict = CheckSummary()
+    check_answers(records, Replay(), list, verdict)
+    assert (verdict.n_checked, verdict.unknown_writes, verdict.answers_differ) == (6, 0, n_different)
 
 
 STORAGES = tuple(ProcessId("storage", f"s{index}") for index in range(3))
@@ -135,7 +161,7 @@ def test_answers_after_a_write_of_unknown_outcome_are_not_compared():
         def execute(self, operation, position):
             return ExpectedCounts(1, 0)
 
-    outcomes = WriteCounts(3, 2, 0), NoResult("no quorum"), WriteCounts(9, 0, 0)
+    outcomes = WriteCounts(3, 2), NoResult("no quorum"), WriteCounts(9, 0)
     records = [OperationRecord(0, n, WRITE, outcome, 0.001) for n, outcome in enumerate(outcomes)]
     verdict = CheckSummary()
     check_answers(records, Replay(), list, verdict)

@@ -91,8 +91,21 @@ def replay() -> SqliteReplay:
 DAY = ("2013-07-04T00:00:00Z", "2013-07-05T00:00:00Z")
 
 
-def test_insert_rejects_the_keys_that_exist(replay: SqliteReplay) -> None:
-    assert replay.execute(Insert((row(4), row(5))), 2) == ExpectedCounts(1, 1)
+@pytest.mark.parametrize("write", [Insert((row(5), row(4))), Divide("XX", *DAY), Magnify("JFK", *DAY, 900)])
+def test_a_write_that_rejects_a_row_changes_nothing(replay: SqliteReplay, write) -> None:
+    before = replay.table()
+
+    assert replay.n_rejected(write) == 1
+    assert replay.execute(write, 2) == ExpectedCounts(0, 1)
+    assert replay.table() == before
+
+
+@pytest.mark.parametrize("write", [Insert((row(5),)), Magnify("JFK", *DAY, 2)])
+def test_counting_rejections_changes_nothing(replay: SqliteReplay, write) -> None:
+    before = replay.table()
+
+    assert replay.n_rejected(write) == 0
+    assert replay.table() == before
 
 
 def test_upsert_replaces(replay: SqliteReplay) -> None:
@@ -105,16 +118,14 @@ def test_upsert_replaces(replay: SqliteReplay) -> None:
     assert replay.writer_of(("2013-07-04T18:00:00Z", "XX", 1)) == 1
 
 
-def test_division_by_zero_rejects_its_row_only(replay: SqliteReplay) -> None:
-    assert replay.execute(Divide("XX", *DAY), 2) == ExpectedCounts(3, 1)
+def test_division_truncates_and_keeps_nulls(replay: SqliteReplay) -> None:
+    replay.execute(Upsert((row(2, arr_delay=25),)), 2)
+
+    assert replay.execute(Divide("XX", *DAY), 3) == ExpectedCounts(4, 0)
 
     air_times = {key[2]: found[NAMES.index("air_time")] for key, found in replay.table().items()}
 
-    assert air_times == {1: 495, 2: 300, 3: None, 4: -6}
-
-
-def test_product_that_does_not_fit_rejects_its_row_only(replay: SqliteReplay) -> None:
-    assert replay.execute(Magnify("JFK", *DAY, factor=900), 2) == ExpectedCounts(3, 1)
+    assert air_times == {1: 495, 2: 99, 3: None, 4: -6}
 
 
 def test_unknown_delay_counts_as_none_when_one_flight_is_delayed(replay: SqliteReplay) -> None:
