@@ -230,10 +230,10 @@ class Table:
     def insert(
         self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
     ) -> WriteHandle:
-        """Insert rows. A row whose key already exists is rejected; the others are written.
+        """Insert rows. If one is rejected, as for a duplicate key, none is written.
 
-        An input above 8,192 rows or 64 MiB is split into several operations, each atomic on its own. To
-        publish a large input atomically, use `Session.begin_load`.
+        With ``atomic_statements=False``, the other rows are written, and an input above 8,192 rows or 64 MiB
+        is split into operations that take effect one by one.
 
         Parameters
         ----------

@@ -2,8 +2,8 @@
 
 An input above `ROWS_MAX` rows or the request size limit is split by key range, so that each operation
 involves few storage processes. The rows of a range keep their order, on which the bounds of its zones depend.
-An atomic session splits only above `WHOLE_ROWS_MAX`, and then loads the parts together. Single rows take a
-fast path, `RowPlan`.
+An atomic session splits only above the size limit: it loads the parts into a fork, whose fence can cost the
+writes of other sessions their place in the order. Single rows take a fast path, `RowPlan`.
 """
 
 from __future__ import annotations
@@ -63,9 +63,6 @@ from crescando.types import REFERENCE_POSITION, KeyRange
 ROWS_MAX = 8_192
 """Rows per operation: a few hundred KiB, so that other work can run between the parts of a large insert."""
 
-WHOLE_ROWS_MAX = 1 << 16
-"""The most rows of an atomic insert that is one operation."""
-
 PART_BYTES = 8 << 20
 """Approximate size limit of each operation of a split insert."""
 
@@ -110,7 +107,6 @@ def submit_rows(
         ):
             key = None
     bytes_max, borders = dispatcher.backend.request_bytes_max, dispatcher.backend.borders
-    whole_rows = WHOLE_ROWS_MAX if dispatcher.atomic_statements else 0
     requests = list(
         load_requests(
             kind,
@@ -120,7 +116,7 @@ def submit_rows(
             bytes_max,
             by_position=by_position,
             borders=borders,
-            whole_rows=whole_rows,
+            is_atomic=dispatcher.atomic_statements,
         )
     )
     source, shape = (
@@ -290,17 +286,17 @@ def load_requests(
     *,
     by_position: bool = False,
     borders: Callable[[], Sequence[int]] = tuple,
-    whole_rows: int = 0,
+    is_atomic: bool = False,
 ) -> Iterator[Request]:
     """Yield the requests that insert or upsert rows; raise `StatementError` if a row exceeds `bytes_max`.
 
-    `borders` returns the ring positions at which key ranges start, as far as they are known. Up to
-    `whole_rows` rows are split only if they exceed `bytes_max`.
+    `borders` returns the ring positions at which key ranges start, as far as they are known. An insert that
+    `is_atomic` is split only if it exceeds `bytes_max`.
     """
     shape, positions = _bind(kind, schema, intake, returning, by_position)
     columns = with_positions(schema, intake.columns, positions)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
-    if n_rows <= max(ROWS_MAX, whole_rows) and n_bytes <= bytes_max:
+    if (is_atomic or n_rows <= ROWS_MAX) and n_bytes <= bytes_max:
         yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PART_BYTES, bytes_max) * n_rows // n_bytes))
