@@ -46,6 +46,7 @@ class BatchDispatcher(Dispatcher):
         self._operation: OperationFuture | None = None
         self._end_reason = ""
         """Empty while the block is open; afterwards, the explanation to give if nothing was sent."""
+        self.is_entered = False
 
     @property
     def home(self) -> Dispatcher:
@@ -67,6 +68,11 @@ class BatchDispatcher(Dispatcher):
     def number(self) -> int:
         """The operation's sequence number in its session; 0 if it has not been sent."""
         return 0 if self._operation is None else reported_number(self._operation)
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether the writes have been submitted."""
+        return self._operation is not None
 
     @property
     def is_done(self) -> bool:
@@ -159,6 +165,11 @@ class BatchedWrite:
         """Return whether the outcome is known."""
         return self._batch.is_done
 
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether its block has not sent it, which the application learns from an exception."""
+        return self._batch.is_entered and not self._batch.is_sent
+
     def peek(self) -> None:
         """Return None: only `outcome_steps` can extract this write's outcome."""
 
@@ -221,6 +232,7 @@ class WriteBatch:
 
     def __enter__(self) -> Self:
         self._batch.check_usable()
+        self._batch.is_entered = True
         return self
 
     def __exit__(
@@ -242,6 +254,7 @@ class WriteBatch:
 
     def _submit(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
         """Instead of a block, send some prepared writes without waiting; see `Session.submit_write_batch`."""
+        self._batch.is_entered = True
         try:
             self.extend(operations)
         except BaseException as error:

@@ -556,7 +556,7 @@ class Executor:
             return self._defer_commit(transaction, steps)
         handle = CommitHandle(self._dispatcher, transaction, steps, self._forget_commit)
         if (awaited := handle.advance()) is None:
-            return handle
+            return handle.watched()
         if not transaction.is_commit_sent:
             return self._defer_commit(transaction, _continued(awaited, steps))
         try:
@@ -568,7 +568,7 @@ class Executor:
         except BaseException:
             self._forget_commit(handle.promise)
             raise
-        return handle
+        return handle.watched()
 
     def _forget_commit(self, promise: Waitable) -> None:
         self._commits.discard(promise)

@@ -348,7 +348,8 @@ def test_close_tells_unknown_of_what_had_no_outcome_by_its_deadline() -> None:
         store.cluster.kill(router)
     handles = [store.table("counters").update("k = 1", {"v": n}) for n in range(10)]
 
-    store.close(timeout_s=0.3)
+    with pytest.raises(errors.DeadlineError, match="closed before"):
+        store.close(timeout_s=0.3)
 
     for handle in handles:
         with pytest.raises(errors.DeadlineError) as caught:

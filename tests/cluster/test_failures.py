@@ -184,7 +184,8 @@ def test_the_last_replica_s_death_is_told_and_other_ranges_go_on() -> None:
         # Ordered before anybody knew that its only owner is dead: unknown, rightly.
         with pytest.raises(errors.DeadlineError):
             soon.result(timeout_s=0.1)
-        store.close(timeout_s=0.2)
+        with pytest.raises(errors.DeadlineError, match="closed before"):
+            store.close(timeout_s=0.2)
 
 
 def test_without_a_majority_of_routers_nothing_is_guessed() -> None:
@@ -198,7 +199,8 @@ def test_without_a_majority_of_routers_nothing_is_guessed() -> None:
         handle.result(timeout_s=0.5)
 
     assert caught.value.applied == "unknown"
-    store.close(timeout_s=0.5)
+    with pytest.raises(errors.DeadlineError, match="closed before"):
+        store.close(timeout_s=0.5)
     with pytest.raises(errors.DeadlineError):
         handle.result(timeout_s=0)
 

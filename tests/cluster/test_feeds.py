@@ -5,6 +5,7 @@ import random
 import threading
 import time
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -78,25 +79,30 @@ def write(rng, table):
     return table.delete("id % 7 = ?", (n,))
 
 
+def finish(handle):
+    with suppress(errors.RowsRejectedError):
+        handle.result()
+
+
 @quick_cover
+@pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 @pytest.mark.parametrize(
     "layout", [pytest.param({}, marks=full_only), {"storages": 3, "replication": 2}, {"engine": "kv"}]
 )
-def test_mirrors_equal_the_table(layout, key):
+def test_mirrors_equal_the_table(layout, key, is_atomic):
     rng = random.Random(1)
-    with crescando.open(**layout) as store:
+    with crescando.open(**layout, atomic_statements=is_atomic) as store:
         table = filled(store, key)
         predicates = [None, "s IS NULL", "s LIKE 'b%'", "n IN (1, 2)", "n IN (2, 3)", "s = 'a'", "s = 'bb'"]
         predicates += [f"n = {n} AND id > 3" for n in range(3)] + ["n > 2", "n > 3"]
         mirrors = [Mirror(table, where, keep=keep) for where in predicates for keep in ("latest", "all")]
         for _ in range(scaled(2, 15)):
-            with store.write_batch() as batch:
+            with suppress(errors.RowsRejectedError), store.write_batch() as batch:
                 for _ in range(3):
                     write(rng, batch.table("t"))
             for handle in [write(rng, table) for _ in range(20)]:
-                handle.result(check=False)
-            batch.handle.result(check=False)
+                finish(handle)
             for mirror in rng.sample(mirrors, 8):
                 mirror.catch_up()
         for mirror in mirrors:
@@ -153,13 +159,13 @@ def test_failover_and_moves_need_no_snapshot():
             for begin in (partial(cluster.expand, cluster.start_storage()), partial(cluster.contract, old)):
                 move = begin()
                 while not move.done():
-                    write(rng, table).result(check=False)
+                    finish(write(rng, table))
                     redefine(store, primary_key_name=f"key{rng.random()}")
                 move.result()
                 live.catch_up()
         cluster.kill("s3")
         cluster.kill(next(name for name, each in cluster.statistics().items() if each.get("leads")))
-        write(rng, table).result(check=False)
+        finish(write(rng, table))
         live.catch_up()
         away.feed = away.table.subscribe(keep="all", after=away.batches[-1].token)
         away.catch_up()

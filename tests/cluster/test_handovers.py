@@ -38,7 +38,8 @@ print("ready", flush=True)
 sys.stdin.readline()
 """
 
-INCREMENT = "UPDATE counters SET n = n + 1 WHERE id = 1 RETURNING n, 'row ' || id"
+INCREMENT = "UPDATE counters SET n = n + 1 WHERE id = 1 RETURNING n, id > 0"
+"""Its outputs cannot fail, so it needs no transaction, and its receipt has the returned row."""
 
 
 def instruct(holder, code):
@@ -61,7 +62,7 @@ def test_a_write_in_flight_takes_effect_once(path, is_logged):
     with holder_process(path) as holder, crescando.open(path, shared=True) as store:
         die_at_record(holder, is_logged=is_logged)
         result = store.sql(INCREMENT)
-        assert (result.affected, result.returned.rows()) == (1, [(1, "row 1")])
+        assert (result.affected, result.returned.rows()) == (1, [(1, True)])
         assert store.cluster.is_holder
         assert value(store, "SELECT sum(n) FROM counters") == 1
 
@@ -80,12 +81,17 @@ def test_ddl_in_flight_takes_effect_once(path, is_logged):
         assert "late" in store.tables()
 
 
-def test_rejected_rows_are_reported_after_the_death(path):
-    with holder_process(path) as holder, crescando.open(path, shared=True) as store:
+@pytest.mark.parametrize(("is_atomic", "n_written"), [(True, 0), (False, 1)])
+def test_rejected_rows_are_reported_after_the_death(path, is_atomic, n_written):
+    with (
+        holder_process(path) as holder,
+        crescando.open(path, shared=True, atomic_statements=is_atomic) as store,
+    ):
         die_at_record(holder, is_logged=True)
         with pytest.raises(RowsRejectedError) as raised:
             store.sql("INSERT INTO counters VALUES (3, 0), (4, 0)")
-        assert (raised.value.affected, raised.value.key) == (1, (3,))
+        assert (raised.value.affected, raised.value.key) == (n_written, (3,))
+        assert value(store, "SELECT count(*) FROM counters") == 3 + n_written
 
 
 def test_an_outcome_that_the_successor_cannot_report_is_unknown(path, monkeypatch):
@@ -149,7 +155,7 @@ def test_concurrent_work_is_neither_lost_nor_repeated(path):
         assert [each.result().affected for each in writes] == [1] * 20
 
     def increment(n):
-        assert store.sql(INCREMENT).returned.rows() == [(n + 1, "row 1")]
+        assert store.sql(INCREMENT).returned.rows() == [(n + 1, True)]
 
     actions = (
         increment,

@@ -61,7 +61,7 @@ def test_only_growing_writes_are_refused_and_none_reappears(tmp_path):
         table = create(store)
         n = fill(table)
         assert 0.7 * LIMIT < 1000 * n < LIMIT
-        with store.write_batch() as block:
+        with pytest.raises(MemoryFullError), store.write_batch() as block:  # noqa: PT012
             block.table("t").delete("k = 1")
             block.table("t").insert(rows(n, 1))
         refused = [block.handle, table.insert(rows(n, 1)), table.upsert(rows(n, 1))]
@@ -133,7 +133,11 @@ def test_a_huge_insert_reports_what_it_wrote():
         with pytest.raises(MemoryFullError, match="write less at once") as caught:
             table.insert(rows(0, 5000)).result()
         assert (caught.value.applied, count(table)) == ("no", 0)
-        handle = table.insert(rows(0, 250_000, 200))
+        huge = rows(0, 250_000, 200)
+        with pytest.raises(MemoryFullError) as caught:
+            table.insert(huge).result()
+        assert (caught.value.applied, count(table)) == ("no", 0)
+        handle = store.session("partial", atomic_statements=False).table("t").insert(huge)
         for wait in (handle.stable, handle.result):
             with pytest.raises(MemoryFullError) as caught:
                 wait()

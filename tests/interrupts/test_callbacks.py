@@ -13,7 +13,7 @@ import pytest
 
 import crescando
 from crescando.common import logs
-from crescando.errors import CrescandoError, OperationError, RefusedError
+from crescando.errors import CrescandoError, OperationError, RefusedError, RowsRejectedError
 from tests.scale import scaled
 
 INSERT = "INSERT INTO journal VALUES ('finalized')"
@@ -79,6 +79,8 @@ def test_a_log_handler_can_write_to_the_store(store):
         written.result(30)
     ((message,),) = store.sql("SELECT message FROM journal")
     assert "never read" in message
+    with pytest.raises(RowsRejectedError):
+        store.close()
 
 
 def test_the_store_does_not_wait_for_a_busy_handler(store, monkeypatch):

@@ -90,7 +90,9 @@ def test_a_procedure_can_be_interrupted_at_any_wait(store, tmp_path, name):
     assert n_interrupts
 
 
-@pytest.mark.parametrize("name", ["atomic_update", "generated_keys", "begin_and_commit", "create_table_as"])
+@pytest.mark.parametrize(
+    "name", ["update", "upsert", "generated_keys", "begin_and_commit", "create_table_as"]
+)
 def test_real_signals_apply_nothing_twice(store, tmp_path, name):
     interrupt_at_random(Writer(store, tmp_path, name), 15, Random(0))
 
@@ -98,8 +100,10 @@ def test_real_signals_apply_nothing_twice(store, tmp_path, name):
 @pytest.mark.real_thresholds
 def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch):
     monkeypatch.setattr(ClientDriver, "hand_over", lambda _, work: work())
+    # Only a guarded write enters the queue.
+    monkeypatch.setattr("crescando.transactions.atomic.write.speculative_commit", lambda *_: None)
     store = crescando.open(timeout_s=5)
-    writer = Writer(store, tmp_path, "atomic_update")
+    writer = Writer(store, tmp_path, "update")
     points = [x for x in shuffled_points(writer) if x[0].code.co_qualname == "SessionOrder._step"]
     with pytest.raises(AssertionError, match=r"applied twice|never finished"):
         interrupt_all(writer, points)

@@ -47,8 +47,8 @@ def update(on):
 
 
 @kind("accounts")
-def atomic_update(on):
-    on.postgres.sql("UPDATE accounts SET n = n + 1 WHERE n >= 0")
+def partial_update(on):
+    on.partial.sql("UPDATE accounts SET n = n + 1 WHERE n >= 0")
 
 
 @kind("checked")
@@ -309,7 +309,8 @@ class Writer:
         self.locking, self.locking_postgres = store.subsession(), store.subsession(dialect="postgres")
         for each in (self.locking, self.locking_postgres):
             each.locking.is_default = True
-        self._sessions = store, self.postgres, self.locking, self.locking_postgres
+        self.partial = store.subsession(atomic_statements=False)
+        self._sessions = store, self.partial, self.postgres, self.locking, self.locking_postgres
         for each in self._sessions:
             each.locking.idle_s = 0  # No lock expires by itself.
         self.postgres.sql("CREATE SEQUENCE tickets", timeout_s=120)

@@ -1,4 +1,4 @@
-"""With ``atomic_statements``, a SQL statement that fails changes nothing."""
+"""A SQL statement that fails changes nothing, whether it is a speculative commit or a guarded write."""
 
 import asyncio
 import datetime as dt
@@ -26,6 +26,7 @@ from crescando.roles.storage import certification
 from crescando.transactions.atomic import update_guards as updates
 from crescando.transactions.atomic import write
 from crescando.transactions.atomic.order import SessionOrder
+from crescando.transactions.atomic.speculative import Speculation
 from tests.scale import full_only, quick_cases, scaled
 
 COLUMNS = {
@@ -145,33 +146,45 @@ def compare(store, seed, n_statements):
     return causes
 
 
+@pytest.fixture(params=["speculative", "guarded"])
+def form(request):
+    if request.param == "guarded":
+        request.getfixturevalue("guards")
+    return request.param
+
+
+@pytest.fixture
+def guards(monkeypatch):
+    """Send guarded writes, as to an engine that cannot speculate."""
+    monkeypatch.setattr(write, "speculative_commit", lambda *_: None)
+
+
+@pytest.mark.usefixtures("form")
 @quick_cases(every=2)
 @pytest.mark.parametrize(("storages", "replication"), scaled([(1, 1), (3, 2)], [(1, 1), (3, 1), (3, 2)]))
 @pytest.mark.parametrize("seed", scaled([1], range(2)))
-def test_guards_agree_with_the_engine(storages, replication, seed):
-    with crescando.open(storages=storages, replication=replication, atomic_statements=True) as store:
+def test_atomic_statements_agree_with_partial_ones(storages, replication, seed):
+    with crescando.open(storages=storages, replication=replication) as store:
         causes = compare(store, 10 * seed + storages + replication, scaled(30, 250))
     assert len(causes) >= scaled(2, 6), causes
 
 
+@pytest.mark.usefixtures("guards")
 def test_the_comparison_finds_a_guard_that_ignores_conversions(monkeypatch):
     monkeypatch.setattr(updates, "_as_type", lambda term, kind: term)
-    with (
-        crescando.open(atomic_statements=True) as store,
-        pytest.raises(AssertionError),
-    ):
+    with crescando.open() as store, pytest.raises(AssertionError):
         compare(store, 1, 400)
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with crescando.open(storages=3, atomic_statements=True) as store:
+    with crescando.open(storages=3) as store:
         yield store
 
 
 @pytest.fixture
 def store(cluster):
-    cluster.sql("DROP TABLE IF EXISTS t")
+    cluster.sql("DROP TABLE IF EXISTS t, bag, source")
     cluster.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n SMALLINT NOT NULL, m INTEGER, at TIMESTAMP)")
     cluster.table("t").insert({"id": np.arange(20), "n": np.arange(20)}).result()
     return cluster
@@ -179,8 +192,10 @@ def store(cluster):
 
 @pytest.fixture
 def commits(monkeypatch):
-    sent, send = [], SessionOrder._send
-    monkeypatch.setattr(SessionOrder, "_send", lambda *args: sent.append(args[2]) or send(*args))
+    """The form of each commit that is sent. None may come from a transaction."""
+    sent, send, speculate = [], SessionOrder._send, Speculation.send
+    monkeypatch.setattr(SessionOrder, "_send", lambda *args: sent.append("guarded") or send(*args))
+    monkeypatch.setattr(Speculation, "send", lambda self: sent.append("speculative") or speculate(self))
     monkeypatch.setattr("crescando.transactions.dispatcher.TransactionDispatcher.commit_steps", None)
     return sent
 
@@ -205,11 +220,12 @@ def total(store):
 )
 @pytest.mark.own_placement("counts commits", under="tenant")
 @pytest.mark.real_thresholds
-def test_only_statements_that_can_fail_half_way_send_a_commit(store, commits, sql, params, n_commits):
+def test_only_statements_that_can_fail_half_way_send_a_commit(store, form, commits, sql, params, n_commits):
     store.sql_nowait(sql, params).result()
-    assert len(commits) == n_commits
+    assert commits == [form] * n_commits
 
 
+@pytest.mark.usefixtures("form")
 def test_rejections_report_that_nothing_was_applied(store):
     late = dt.datetime.max.replace(tzinfo=dt.timezone(dt.timedelta(hours=-5)))
     for sql, params in [
@@ -229,6 +245,7 @@ def test_rejections_report_that_nothing_was_applied(store):
         assert total(store) == (20, 190), sql
 
 
+@pytest.mark.usefixtures("form")
 def test_a_table_without_a_key(store, commits):
     store.sql("CREATE TABLE bag (n INTEGER)")
     store.sql("INSERT INTO bag VALUES (0), (1), (0), (2)")
@@ -239,7 +256,7 @@ def test_a_table_without_a_key(store, commits):
 
 
 @pytest.mark.real_thresholds
-def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
+def test_a_split_insert_and_an_update_beside_a_writer(store, form, commits):
     store.sql("CREATE TABLE source (id INTEGER)")
     store.table("source").insert({"id": np.arange(19, 20_000)}).result()
     with pytest.raises(RowsRejectedError) as caught:
@@ -250,7 +267,7 @@ def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
     with writing(store, "UPDATE t SET n = n + 1 WHERE id = 7") as written:
         while len(written) < 3:
             assert store.sql("UPDATE t SET n = n + 1").affected == 20_000
-            assert len(commits) == 1
+            assert commits == [form]
             commits.clear()
 
 
@@ -265,6 +282,7 @@ def test_do_update_of_many_rows(store, commits):
     assert total(store) == (600, 790)
 
 
+@pytest.mark.usefixtures("form")
 def test_a_feed_sees_only_statements_that_succeed(store):
     with store.table("t").subscribe(keep="all") as feed:
         assert feed.poll(10).is_snapshot
@@ -274,6 +292,7 @@ def test_a_feed_sees_only_statements_that_succeed(store):
         assert sorted(row[:2] for row in feed.poll(10).upserts.rows()) == [(0, 1), (1, 2)]
 
 
+@pytest.mark.usefixtures("form")
 def test_statements_keep_their_order(store):
     async def run():
         statements = ["INSERT INTO t (id, n) VALUES (1, 0), (40, 0)", "DELETE FROM t WHERE id = 1"]
@@ -284,6 +303,7 @@ def test_statements_keep_their_order(store):
     assert (failed.key, updated.affected, answer.rows()) == ((1,), 19, [(19, 378)])
 
 
+@pytest.mark.usefixtures("guards")
 def test_a_write_is_sent_again_if_the_cause_has_disappeared(store, monkeypatch):
     raise_cause = updates.UpdateGuard.raise_cause
 
@@ -295,19 +315,22 @@ def test_a_write_is_sent_again_if_the_cause_has_disappeared(store, monkeypatch):
     assert store.sql("UPDATE t SET n = n / n").affected == 19
 
 
-def test_a_write_survives_schema_changes(store, monkeypatch):
-    send, added = write.guarded_write, ["x", "y", "z"]
+def test_a_write_survives_schema_changes(store, form, monkeypatch):
+    # A speculative commit is planned again in the store's thread, which cannot wait for DDL.
+    name, added = ("guarded_write", ["x", "y", "z"]) if form == "guarded" else ("speculative_commit", ["x"])
+    send = getattr(write, name)
 
     def after_change(*args, **options):
         if added:
             store.session("other").sql(f"ALTER TABLE t ADD COLUMN {added.pop()} INTEGER")
         return send(*args, **options)
 
-    monkeypatch.setattr(write, "guarded_write", after_change)
+    monkeypatch.setattr(write, name, after_change)
     assert store.sql("UPDATE t SET n = n + 1").affected == 20
     assert (total(store), added) == ((20, 210), [])
 
 
+@pytest.mark.usefixtures("guards")
 def test_a_lasting_refusal_ends_at_the_timeout(store, monkeypatch):
     def sealed(steps, *_):
         return certification.Failed(steps[0].number, steps[0].position, (), "conflict", (), "a bulk load")
@@ -333,15 +356,15 @@ def test_sessions_inherit_the_option(store):
 
 
 def test_connections_that_share_a_store_have_their_own_setting():
-    url = "crescando:///:memory:atomic?atomic_statements=true"
+    url = "crescando:///:memory:atomic?atomic_statements=false"
     engine = sqlalchemy.create_engine(url, isolation_level="AUTOCOMMIT")
-    with dbapi.connect(":memory:atomic", autocommit=True) as plain, engine.connect() as connection:
-        plain.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+    with dbapi.connect(":memory:atomic", autocommit=True) as atomic, engine.connect() as connection:
+        atomic.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
         with pytest.raises(sqlalchemy.exc.IntegrityError):
             connection.exec_driver_sql("INSERT INTO t VALUES (1), (1)")
         with pytest.raises(dbapi.IntegrityError):
-            plain.execute("INSERT INTO t VALUES (2), (2)")
-        assert plain.execute("SELECT id FROM t").fetchall() == [(2,)]
+            atomic.execute("INSERT INTO t VALUES (2), (2)")
+        assert atomic.execute("SELECT id FROM t").fetchall() == [(1,)]
     engine.dispose()
 
 
@@ -352,14 +375,15 @@ def test_a_network_client(tmp_path):
     )
     with crescando.open() as server:
         url = server.serve(tls=certs)
-        with asyncio.run(crescando.connect_async(url, tls=certs, atomic_statements=True)) as client:
+        with asyncio.run(crescando.connect_async(url, tls=certs)) as client:
             client.sql("CREATE TABLE t (id INTEGER PRIMARY KEY)")
             with pytest.raises(RowsRejectedError, match="0 written"):
                 client.sql("INSERT INTO t VALUES (1), (1)")
             assert client.sql("INSERT INTO t VALUES (1), (2)").affected == 2
 
 
-def test_the_command_line_flag(tmp_path, capsys):
+@pytest.mark.parametrize(("flags", "n_written"), [([], 0), (["--no-atomic-statements"], 2)])
+def test_the_command_line_flag(tmp_path, capsys, flags, n_written):
     script = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1), (2), (1)"
-    assert main(["sql", "--atomic-statements", "--db", str(tmp_path / "db"), script]) == 2
-    assert "1 row was rejected and 0 written" in capsys.readouterr().err
+    assert main(["sql", *flags, "--db", str(tmp_path / "db"), script]) == 2
+    assert f"1 row was rejected and {n_written} written" in capsys.readouterr().err

@@ -111,7 +111,8 @@ def test_cached_plans_check_each_value(store):
 def test_length_alone_needs_no_guards(store, monkeypatch):
     assert not store.table("t").schema.has_rules
     monkeypatch.setattr(AtomicWrite, "__init__", None)
-    store.sql("INSERT INTO t VALUES (4, 'x', ''), (5, 'y', '')")
+    store.sql("INSERT INTO t VALUES (4, 'x', '')")
+    store.sql("INSERT INTO t VALUES (5, 'y', '')")
     store.sql("UPDATE t SET a = 'z' WHERE k > 3")
     store.sql("UPDATE t SET a = a || 'z' WHERE k = 4")
     assert rows(store)[3:] == [(4, "zz", ""), (5, "z", "")]

@@ -190,7 +190,7 @@ def test_equal_and_unchanged_values_need_no_room(small_store):
 
 @full_only
 def test_the_table_api_measures_the_rows_that_an_update_accepts(small_store):
-    table = small_store.table("t")
+    table = small_store.session("partial", atomic_statements=False, dialect="crescando").table("t")
     with pytest.raises(MemoryFullError):
         table.update("id > 0", {"name": crescando.expr("rpad(name, 60000 + 4 / n)")}).result()
     result = table.update("id <= 100", {"name": crescando.expr("rpad(name, 20000 + 4 / n)")}).result(

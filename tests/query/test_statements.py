@@ -183,10 +183,14 @@ def test_concurrent_conflict_updates_lose_nothing(store):
     assert store.sql("SELECT a FROM t WHERE id > 2 ORDER BY id").rows() == [(20,), (40,)]
 
 
-def test_failure_in_returning_reports_that_the_write_took_effect(store):
-    with pytest.raises(errors.OperationError, match="division by zero") as caught:
-        store.sql("DELETE FROM t RETURNING 1 / a")
-    assert (caught.value.applied, store.table("t").count()) == ("yes", 0)
+@pytest.mark.parametrize(("is_atomic", "expected"), [(True, ("no", 2)), (False, ("yes", 0))])
+def test_failure_in_returning_reports_whether_the_write_took_effect(store, is_atomic, expected):
+    with (
+        store.subsession(atomic_statements=is_atomic) as session,
+        pytest.raises(errors.OperationError, match="division by zero") as caught,
+    ):
+        session.sql("DELETE FROM t RETURNING 1 / a")
+    assert (caught.value.applied, store.table("t").count()) == expected
 
 
 def test_large_inserts_take_effect_at_one_position(store):

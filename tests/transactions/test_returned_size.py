@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.errors import TransactionTooLargeError
+from crescando.errors import RowsRejectedError, TransactionTooLargeError
 from crescando.roles.limits import ClientLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions import write_paths
@@ -144,8 +144,15 @@ def test_a_measurement_allows_for_the_writes_queued_before(store, monkeypatch, v
     assert (table.count("n = -1"), verdicts[-1]) == (0, False)
 
 
+def test_a_measured_write_that_fails_changes_nothing(store, verdicts):
+    with pytest.raises(RowsRejectedError, match="division by zero"):
+        store.table("t").delete("1000 / n > 0", returning="id").result()
+    assert (store.table("t").count(), verdicts) == (N, [True])
+
+
 def test_a_measured_write_still_rejects_single_rows(store, verdicts):
-    result = store.table("t").delete("1000 / n > 0", returning="id").result(check=False)
+    with store.subsession(atomic_statements=False) as session:
+        result = session.table("t").delete("1000 / n > 0", returning="id").result(check=False)
     assert (len(result.rows()), result.rejected, verdicts) == (N - 1, 1, [True])
 
 

@@ -56,6 +56,7 @@ from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     LOCKED,
     ClosedError,
+    MemoryFullError,
     PluginError,
     ReadCancelledError,
     RefusedError,
@@ -750,7 +751,7 @@ class SentOperation(Pending, gc=False, eq=False):
             catalog = refreshed.result()
             known = {(schema.id, schema.version) for schema in catalog.values()}
             is_unchanged = all((schema.id, schema.version) in known for schema in source.schemas)
-            if isinstance(refusal, RefusedError) and is_unchanged:
+            if isinstance(refusal, MemoryFullError) or (isinstance(refusal, RefusedError) and is_unchanged):
                 retry.set_exception(refusal)
                 return
             count = source.count if isinstance(source, _Rebound) else 0

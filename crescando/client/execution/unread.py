@@ -24,7 +24,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import wait
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
-from crescando.errors import ClosedError, ReadCancelledError, RowsRejectedError
+from crescando.errors import ClosedError, DeadlineError, ReadCancelledError, RowsRejectedError
 from crescando.schema import TableSchema
 
 POLL_S = 0.05
@@ -179,11 +179,13 @@ class UnreadWrites:
 
 
 def _failure(write: UnreadWrite) -> Exception | None:
-    """Return what the `result` of a completed write would raise."""
+    """Return what the `result` of a write would raise, which has completed unless its session is closed."""
     schema, operations = write
     try:
         outcomes = [each.peek() or wait(each.outcome_steps(), 0.0, what="a write") for each in operations]
     except Exception as error:  # noqa: BLE001  # Whatever `result` would raise.
+        if isinstance(error, DeadlineError) and not all(each.is_done() for each in operations):
+            return DeadlineError("the session was closed before the operation completed")
         return error.with_traceback(None)
     result = summarise(schema, outcomes)
     return rejection_error(schema, getattr(operations[0], "shape", None), result) if result.rejected else None

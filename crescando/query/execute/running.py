@@ -233,9 +233,14 @@ class CommitHandle(_Handle[Any]):
         on_end: Callable[[Waitable], None],
     ) -> None:
         self._dispatcher, self._transaction, self._on_end = dispatcher, transaction, on_end
-        self._commit_steps, self._is_read = steps, False
+        self._commit_steps, self._is_read = steps, True
         self.promise: Promise[None] = Promise()
-        dispatcher.unread.watch(self.promise)
+
+    def watched(self) -> CommitHandle:
+        """Return it for the application to read. Until then, a worker may take over its steps."""
+        self._is_read = False
+        self._dispatcher.unread.watch(self.promise)
+        return self
 
     def __del__(self) -> None:
         if hasattr(self, "promise") and not self._is_read and not self._dispatcher.is_forked:

@@ -123,7 +123,7 @@ def is_plain(dispatcher: Dispatcher, request: Request, *, avoids_fence: bool = F
 
 
 def _is_atomic(dispatcher: Dispatcher, request: Request) -> bool:
-    return request.is_atomic or dispatcher.order.is_atomic
+    return request.is_atomic or (not dispatcher.is_transaction and dispatcher.order.is_atomic)
 
 
 def is_bulk(dispatcher: Dispatcher, request: Request) -> bool:
@@ -559,6 +559,8 @@ class AtomicWrite:
                 reason, end_s = "", time.monotonic() + dispatcher.timeout_s
             except LastingDeadlockError:
                 raise
+            except MemoryFullError:
+                raise  # The attempt's own fork may have changed the catalog, which is no reason to repeat it.
             except (ConflictError, ReadLostError) as error:
                 reason, self._has_conflicted = str(error), True
                 self._has_met_fence |= reason != CONFLICT_MESSAGE and bool(self._fenced)

@@ -50,7 +50,8 @@ def test_a_repeated_key_is_returned_each_time(store, assignments):
 
 
 def test_the_accepted_rows_of_a_partial_write_are_in_order(store):
-    result = store.sql_nowait(f"INSERT INTO t (k, v) VALUES {ROWS} RETURNING k").result(check=False)
+    with store.subsession(atomic_statements=False) as session:
+        result = session.sql_nowait(f"INSERT INTO t (k, v) VALUES {ROWS} RETURNING k").result(check=False)
     assert result.rows() == [(key,) for key in KEYS if key % 2]
 
 

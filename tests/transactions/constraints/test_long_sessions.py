@@ -6,7 +6,7 @@ import weakref
 import pytest
 
 import crescando
-from crescando.errors import ClosedError, ConflictError, ConstraintError, ReadCancelledError
+from crescando.errors import ClosedError, ConflictError, ConstraintError, DeadlineError, ReadCancelledError
 from crescando.transactions.atomic.write import AtomicWrite
 from crescando.transactions.buffer.layout import FEW
 from crescando.transactions.commit import certification as commit
@@ -105,7 +105,8 @@ def test_close_fails_the_writes_that_are_still_held(store):
     parents, keyless = other.table("parents"), other.table("keyless")
     with locked(store._dispatcher, ["parents"], 5):
         handles = [parents.delete(crescando.col("id") == 0), keyless.insert({"u": 1})]
-        other.close(timeout_s=0.05)
+        with pytest.raises((ClosedError, DeadlineError), match="closed"):
+            other.close(timeout_s=0.05)
         for handle in handles:
             with pytest.raises(ClosedError):
                 handle.result(5)
