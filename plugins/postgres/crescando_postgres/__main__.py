@@ -237,7 +237,7 @@ def _run(args: argparse.Namespace, following: follow.Following) -> None:
         "read_only_password": read_only_password,
         "limits": limits,
     }
-    with closing(endpoint), _open_store(args) as store, ExitStack() as stack:
+    with closing(endpoint), service.owning(_open_store(args)) as store, ExitStack() as stack:
         server: Server | Supervisor
         if args.processes == 1:
             server = Server(store, endpoint, **options)

@@ -6,9 +6,9 @@ import asyncio
 import gc
 import logging
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import crescando
@@ -16,6 +16,7 @@ from crescando.common.logs import get_logger
 from crescando.errors import ClosedError, CrescandoError
 from crescando.nodes.server.systemd import notify
 from crescando.runtime.interpreter import share_heap
+from crescando.session.store import CLOSE_TIMEOUT_S
 from crescando_postgres.server import Server, new_event_loop
 
 if TYPE_CHECKING:
@@ -85,6 +86,20 @@ def serve(server: Server, stop: Stop, on_ready: Callable[[], object], *, is_embe
             runner.run(run())
     if reason := server.store.stop_reason:
         raise ClosedError(reason)
+
+
+@contextmanager
+def owning(store: crescando.Store[Any]) -> Iterator[crescando.Store[Any]]:
+    """Close the store of a server within a limited time.
+
+    The writes that remain belong to clients that have left or have received SQLSTATE 40003. So the server
+    does not wait for all of them, and does not fail if one does.
+    """
+    try:
+        yield store
+    finally:
+        store._finish_and_close(CLOSE_TIMEOUT_S)
+        store._take_unread_error()
 
 
 def share_directory(store: crescando.Store[Any]) -> None:

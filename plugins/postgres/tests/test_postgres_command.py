@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import types
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -18,8 +19,10 @@ from crescando_postgres import Limits
 from crescando_postgres.__main__ import _fit_descriptors, main
 from cryptography.hazmat.primitives import hashes
 from postgres_socket import TIMEOUT_S, Client, encrypted, logged_in, sqlstates, write_certificate
+from test_postgres_outages import stalled
 
 import crescando
+from crescando.certificates import Authority
 
 
 @pytest.fixture(autouse=True)
@@ -62,6 +65,25 @@ def test_a_signal_shuts_the_server_down_cleanly(tmp_path, number, monkeypatch):
         assert sqlstates(client.receive()) == ["57P01"]
     with crescando.open(tmp_path / "data") as store:
         assert store.sql("SELECT k FROM t").rows() == [(1,)]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("processes", [1, 2])
+def test_a_write_without_an_outcome_neither_delays_nor_fails_the_shutdown(tmp_path, processes):
+    Authority.create(certs := tmp_path / "certs")
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (k INT PRIMARY KEY)")
+        arguments = "--db", store.serve(tls=certs), "--tls", certs, "--processes", processes
+        with command(*arguments) as server, logged_in(server) as client, ThreadPoolExecutor(1) as pool:
+            assert sqlstates(client.run("INSERT INTO t VALUES (1)")) == []
+            with stalled(store):
+                answer = pool.submit(client.run, "INSERT INTO t VALUES (1)")
+                time.sleep(1)
+                began_s = time.monotonic()
+                status, _, log = stop(server, signal.SIGTERM)
+                assert time.monotonic() - began_s < 35, "it has waited until the connection was lost"
+            assert status == 0, log
+            assert sqlstates(answer.result()) == ["40003"]
 
 
 @pytest.mark.full

@@ -165,12 +165,13 @@ def main(number: int, control: int, clients: int, counts: int) -> int:
     try:
         start = msgspec.msgpack.decode(channel.recv_bytes(), type=Start)
         address = start.store
-        with crescando.connect(
+        store = crescando.connect(
             os.fsdecode(address.target),
             tls=os.fsdecode(address.tls),
             client=address.client,
             transport=address.transport,
-        ) as store:
+        )
+        with service.owning(store):
             server = WorkerServer(store, start, number, Counts(counts), socket.socket(fileno=clients))
             stop = service.Stop()
             updates = threading.Thread(
