@@ -42,6 +42,7 @@ from crescando.protocol.requests import (
     ReadOutcome,
     Request,
     RequestBatch,
+    SchemaChanged,
 )
 from crescando.roles.client.core import Client
 from crescando.roles.client.lock_session import LockSession
@@ -95,11 +96,34 @@ class PendingOperations(dict[int, Pending]):
         operation.fail(error)
         return [operation]
 
+    def refuse(self, token: int, error: SchemaChanged, last: int) -> list[Pending]:
+        """Like `fail`. If it is a write, also fail the reads that would overtake it while it is resent.
+
+        These are the session's reads of its tables up to their next write, which is refused in its turn. All
+        are then resent in their order. `last` is the latest token.
+        """
+        refused = self.fail(token, error)
+        if not refused or (write := refused[0]).read_since_s or not (tables := _tables_of(write)):
+            return refused
+        for later in range(token + 1, last + 1):
+            each = self.get(later)
+            if each is None or each.senders() != write.senders() or tables.isdisjoint(_tables_of(each)):
+                continue
+            if not each.read_since_s:
+                break
+            refused += self.fail(later, error)
+        return refused
+
     def fail_all(self, error: Exception) -> None:
         """Fail every operation and notify its waiters."""
         for token in list(self):
             for pending in self.fail(token, error):
                 pending.notify()
+
+
+def _tables_of(operation: Pending) -> set[int]:
+    """Return the ids of an operation's tables, if it is resent after a schema change."""
+    return {each.id for each in getattr(operation.source, "schemas", ())}
 
 
 class ClientDriver:
@@ -481,6 +505,8 @@ class ClientDriver:
         """End a control request or a failed operation; return the operations to notify."""
         if callback := self._callbacks.pop(completion.token, None):
             callback(completion)
+        elif isinstance(completion.error, SchemaChanged):
+            return self._operations.refuse(completion.token, completion.error, self._last_token)
         elif completion.error is not None:
             return self._operations.fail(completion.token, completion.error)
         return []

@@ -83,7 +83,7 @@ class Speculation:
 
     def send(self) -> None:
         """Submit an attempt."""
-        sent = Pending(sessions=self._dispatcher.sessions)
+        sent = Pending(sessions=self._dispatcher.sessions, source=self.pending.source)
         sent.add_done_callback(self._on_done)
         self._dispatcher.backend.submit_batch((self._commit,), (sent,), may_defer=True)
         self.pending.held_number = self.pending.held_number or sent.number
