@@ -20,7 +20,9 @@ SOAKS = {
     "order": Soak("Simulate the ordering layer under faults", f"{SIMULATE} ecast", 20_000),
     "transactions": Soak("Simulate transactions and feeds under faults", f"{SIMULATE} transactions", 1_000),
     "constraints": Soak("Simulate racing writes on constrained tables", f"{SIMULATE} constraints", 1_000),
-    "atomic-writes": Soak("Simulate failing writes and batches under faults", f"{SIMULATE} atomic-writes", 1_000),
+    "atomic-writes": Soak(
+        "Simulate failing writes and batches under faults", f"{SIMULATE} atomic-writes", 1_000
+    ),
     "locks": Soak("Simulate the row locks of two clients under faults", f"{SIMULATE} locks", 1_000),
     "lock-protocol": Soak("Simulate the lock manager under faults", f"{SIMULATE} lock-protocol", 2_000),
     "migrations": Soak("Simulate transactions with DDL under faults", f"{SIMULATE} migrations", 200),

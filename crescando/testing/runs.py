@@ -106,7 +106,9 @@ WORLDS: dict[str, WorldSpec] = {
     "transactions": WorldSpec(
         run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS
     ),
-    "atomic-writes": WorldSpec(run_atomic_seed, draw_transaction_faults, TRANSACTION_KINDS, ATOMIC_SITUATIONS),
+    "atomic-writes": WorldSpec(
+        run_atomic_seed, draw_transaction_faults, TRANSACTION_KINDS, ATOMIC_SITUATIONS
+    ),
     "constraints": WorldSpec(
         run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),

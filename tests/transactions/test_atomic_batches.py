@@ -107,7 +107,7 @@ def on_postgres(connection, operation):
     try:
         with connection.transaction():
             return list(map(run, operation)) if isinstance(operation, list) else run(operation)
-    except (psycopg.DataError, psycopg.IntegrityError):
+    except psycopg.DataError, psycopg.IntegrityError:
         return "fails"
 
 
@@ -143,13 +143,16 @@ def oracle():
 def differences(oracle, seed, storages, n_batches=N_BATCHES):
     """Yield the operations whose results differ."""
     rng, n_failed = random.Random(seed), 0
-    with crescando.open(storages=storages, replication=1, dialect=rng.choice(["crescando", "postgres"])) as store:
+    with crescando.open(
+        storages=storages, replication=1, dialect=rng.choice(["crescando", "postgres"])
+    ) as store:
         for name, definition in TABLES.items():
             oracle.execute(f"DROP TABLE IF EXISTS {name}")
             rows = tuple((x, x % N_GROUPS, x, x % 20, "x") for x in range(0, N_KEYS, 2))
             for statement in f"CREATE TABLE {name} ({definition})", Write(name, rows=rows).sql():
                 oracle.execute(statement)
-                store.sql(statement)
+                with store.subsession(dialect="postgres") as session:  # It enforces the length of strings.
+                    session.sql(statement)
         for _ in range(n_batches):
             operations = [draw_operation(rng) for _ in range(rng.choice([3, 10, 40]))]
             operations += [f"SELECT * FROM {name}" for name in TABLES]
