@@ -99,7 +99,6 @@ class Workload:
         with self.store.write_batch() as block:
             for _ in range(3):
                 block.table("t").update(None, "code = code || 'x'")
-        block.handle.result()
 
     def delete(self):
         self.store.sql(f"DELETE FROM t WHERE {self._some()}")

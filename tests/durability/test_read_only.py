@@ -58,7 +58,6 @@ def test_every_change_is_refused(path, dialect):
     def batch(session):
         with session.write_batch() as writes:
             writes.table("t").delete(None)
-        writes.handle.result()
 
     calls = (
         batch,

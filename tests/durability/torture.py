@@ -1,6 +1,6 @@
 """Kill an embedded store and a whole cluster under load; nothing acknowledged is lost or applied twice.
 
-Each transaction adds three rows to a table without a key and increments every counter. Each load adds
+Each write batch adds three rows to a table without a key and increments every counter. Each load adds
 `LOAD_ROWS` rows. So a lost, repeated or partial write shows in a count.
 
 Further parts check backups during DDL (`torture_backups`) and late or absent volumes (`torture_volumes`).
@@ -18,6 +18,8 @@ import tempfile
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import crescando
@@ -31,7 +33,7 @@ from tests.durability.sample import stage
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 
 ROOT = Path(__file__).parents[2]
-COUNTERS, LOAD_ROWS = 16, 500
+COUNTERS, LOAD_ROWS, N_IN_FLIGHT = 16, 500, 8
 
 
 def create(store):
@@ -60,19 +62,21 @@ def acknowledgements(folder):
     return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
 
 
+def write_batch(store, write):
+    with store.write_batch() as block:
+        block.table("events").insert([(write + n, write) for n in range(3)])
+        block.table("counters").update(None, "n = n + 1")
+    block.handle.stable()
+    return write
+
+
 def work(store, folder, rng, *, moves):
     """Write until the store or this process dies."""
     move, deadline = None, time.monotonic() + PATIENCE_S
-    with (folder / "acknowledged").open("a", buffering=1) as log:
+    with (folder / "acknowledged").open("a", buffering=1) as log, ThreadPoolExecutor(N_IN_FLIGHT) as pool:
         while time.monotonic() < deadline:
-            handles = {}
-            for write in (rng.getrandbits(60) for _ in range(8)):
-                with store.write_batch() as block:
-                    block.table("events").insert([(write + n, write) for n in range(3)])
-                    block.table("counters").update(None, "n = n + 1")
-                handles[write] = block.handle
-            for write, handle in handles.items():
-                handle.stable()
+            writes = [rng.getrandbits(60) for _ in range(N_IN_FLIGHT)]
+            for write in pool.map(partial(write_batch, store), writes):
                 log.write(f"events {write}\n")
             if rng.random() < 0.3:
                 load = store.begin_load("loaded", job=str(write))
@@ -195,6 +199,10 @@ def kill_cluster(folder, kills, seed=1, routers=3):
         with contextlib.suppress(CrescandoError):
             work(store, folder, random.Random(seed), moves=True)
 
+    def abandon(store):
+        with contextlib.suppress(CrescandoError):  # The writes in flight have lost their cluster.
+            store.close(0.1)
+
     for kill in range(kills):
         if kill % 4 == 1:
             with site.up(wait=False):
@@ -203,7 +211,7 @@ def kill_cluster(folder, kills, seed=1, routers=3):
         else:
             with contextlib.ExitStack() as stack, site.up():
                 store = site.connect()
-                stack.callback(store.close, 0.1)
+                stack.callback(abandon, store)
                 if not kill:
                     create(store)
                 n = verify(store, folder)

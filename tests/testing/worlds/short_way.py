@@ -193,7 +193,7 @@ class ShortWayCluster(DurableCluster):
         if self.read_rng.random() < 0.5 and (found := self.replica.read(request.shape, request.parameters)):
             position, rows = Position(found[0]), found[1]
             answer("short_key_reads", position, outcome_of(request.shape, rows, position))
-        elif (scan := self.replica.scan([(request.shape, request.parameters)])) is None:
+        elif (scan := self.replica.scan([(request.shape, request.parameters)], 0)) is None:
             decline()
         elif scan.done():
             finish(scan, "short_key_reads")
