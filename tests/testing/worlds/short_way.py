@@ -47,6 +47,8 @@ FAULTS = "pause", "reset", "slow"
 class SimulatedReaders:
     """Stands in for `Readers`: it advances random batches of scans in small slices, at random times."""
 
+    n_waiting = 0
+
     def __init__(self, world: ShortWayCluster, rng: random.Random) -> None:
         self._world, self._rng = world, rng
         self._waiting: list[ReplicaScan] = []
