@@ -3,7 +3,7 @@
 import json
 import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -136,7 +136,8 @@ def test_a_node_stops_when_its_directory_is_replaced():
         with pytest.raises(CrescandoError):
             handle.result(0.5)
         assert "removed, renamed, replaced" in Path(".crescando/crescando/s1.log").read_text()
-        store.close(0.1)
+        with suppress(CrescandoError):  # The write may still lack an outcome.
+            store.close(0.1)
     assert {path: path.read_bytes() for path in Path("data/s1").rglob("*") if path.is_file()} == before
 
 

@@ -219,7 +219,8 @@ def test_handles_never_reach_another_table_that_reuses_an_id(tmp_path):
             assert store.table("other").select().rows() == [(1, 1)]
         await_disconnection(store)
         unsent = mine.insert([(8, 8)])
-        store.close(0.1)
+        with pytest.raises(RefusedError, match="not sent"):
+            store.close(0.1)
         assert applied(unsent) == "no"
 
 
