@@ -282,3 +282,13 @@ def test_comments_nest(cli):
     status, _, err = cli("sql", stdin=f"{SETUP} /* a /* b */ DELETE FROM t;".encode())
     assert status == 2
     assert "no closing */" in err
+
+
+@pytest.mark.parametrize(
+    ("flags", "n_rows"), [([], 2), (["--atomic-statements"], 2), (["--no-atomic-statements"], 3)]
+)
+def test_a_failing_statement_writes_its_other_rows_only_on_request(cli, flags, n_rows):
+    statements = SETUP, "INSERT INTO t VALUES (1, 'x'), (2, 'y')", "SELECT count(*) AS n FROM t"
+    status, out, err = cli("sql", "--csv", "--continue-on-error", *flags, *statements)
+    assert (status, out.splitlines()[-1]) == (2, str(n_rows))
+    assert "duplicate" in err

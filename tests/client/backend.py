@@ -134,7 +134,9 @@ class EngineBackend:
         work()
 
     def call_later(self, seconds, callback):
-        """This backend has no clock; unread failures are logged on close."""
+        """This backend has no clock, so only immediate calls run; unread failures are reported on close."""
+        if not seconds:
+            callback()
 
     def borders(self) -> tuple[int, ...]:
         return ()

@@ -31,7 +31,7 @@ def flights(store: crescando.Store) -> Table:
     }
     result = table.insert(rows).result()
     assert result.affected == N_ROWS
-    assert len(result.positions) == 4  # One part for each key range.
+    assert len(result.positions) == 1  # The parts for all key ranges commit together.
     return table
 
 
@@ -67,10 +67,10 @@ def test_errors_and_rejections_come_back(flights: Table) -> None:
         flights.insert({"id": 1}).result()
     with pytest.raises(errors.ReadFailedError, match="zero"):
         flights.select(where=1 / (col("delay") - 5) > 0)
-    assert (
-        flights.update(col("id").isin([3, 4]), {"delay": col("delay") * 9_000}).result(check=False).rejected
-        == 1
-    )
+    with pytest.raises(errors.RowsRejectedError, match="out of range") as caught:
+        flights.update(col("id").isin([3, 4]), {"delay": col("delay") * 9_000}).result()
+    assert (caught.value.affected, caught.value.rejected) == (0, 1)
+    assert flights.select("delay", "id IN (3, 4)", order_by="id").column("delay") == [3, 4]
 
 
 def test_a_dropped_table_can_be_made_anew_behind_a_session_s_back(store: crescando.Store) -> None:

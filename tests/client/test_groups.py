@@ -31,7 +31,7 @@ ROWS: list[dict[str, Any]] = [
 
 @pytest.fixture
 def flights() -> Table:
-    table = Session(EngineBackend(3)).create_table(FLIGHTS)
+    table = Session(EngineBackend(3), atomic_statements=False).create_table(FLIGHTS)
     assert table.insert(ROWS).result().affected == 500
     return table
 
@@ -120,7 +120,7 @@ def test_first_rows_of_all_storages(flights: Table) -> None:
 
 def test_storages_send_no_more_than_the_first_rows() -> None:
     backend = EngineBackend(2)
-    table = Session(backend).create_table(FLIGHTS)
+    table = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     table.insert(ROWS).result()
     sent: list[int] = []
     for engine in backend.engines:

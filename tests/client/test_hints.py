@@ -14,7 +14,7 @@ FRAME = pd.DataFrame({"id": [1], "s": ["a"], "Dep Delay": [2], "end": [2], "a.b"
 
 @pytest.fixture
 def table():
-    table = Session(EngineBackend()).create_table("t", like=FRAME, primary_key="id")
+    table = Session(EngineBackend(), atomic_statements=False).create_table("t", like=FRAME, primary_key="id")
     table.insert(FRAME).result()
     return table
 

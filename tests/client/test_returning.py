@@ -15,7 +15,7 @@ from tests.client.tables import FLIGHTS
 
 @pytest.fixture
 def flights() -> Table:
-    table = Session(EngineBackend(3)).create_table(FLIGHTS)
+    table = Session(EngineBackend(3), atomic_statements=False).create_table(FLIGHTS)
     table.insert([{"id": number, "delay": number, "origin": "JFK"} for number in range(10)]).result()
     return table
 

@@ -14,7 +14,7 @@ from crescando.client import prepared
 from crescando.client.execution import clauses, dispatcher
 from crescando.engine.statement.partition import position_function, positions_of
 from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Row
+from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import LostError, StatementError
 from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import SchemaChanged
@@ -44,7 +44,7 @@ class Recorder(EngineBackend):
 
 def table_of(kind, key):
     columns = ColumnDef("id", DataType.INT64, False), ColumnDef("x", kind, key != "x")
-    return Session(Recorder(1)).create_table(TableSchema("t", columns, key))
+    return Session(Recorder(1), atomic_statements=False).create_table(TableSchema("t", columns, key))
 
 
 def sent(table, call, value):
@@ -89,7 +89,7 @@ def backend():
 
 @pytest.fixture
 def flights(backend):
-    table = Session(backend).create_table(FLIGHTS)
+    table = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     table.insert([{"id": n, "delay": n} for n in range(4)]).result()
     return table
 
@@ -131,14 +131,16 @@ def test_a_resent_call_keeps_its_own_values(flights, backend):
     assert flights.select("delay", order_by="id").column("delay") == [10, 11, 2, 3, None, None, None]
 
 
-def test_a_completed_write_releases_its_rows(monkeypatch):
-    with crescando.open() as store:
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_a_completed_write_releases_its_rows(monkeypatch, is_atomic):
+    with crescando.open(atomic_statements=is_atomic) as store:
         table = store.create_table("t", like={"id": [1]}, primary_key="id")
         backend, arrays = table._dispatcher.backend, []
         submit = backend.submit_batch
 
         def record(requests, pendings, **options):
-            arrays.append(weakref.ref(requests[0].parameters[0].values))
+            inserts = [each for each in (requests[0], *requests[0].steps) if each.shape.kind is Kind.INSERT]
+            arrays.extend(weakref.ref(each.parameters[0].values) for each in inserts if each.parameters)
             submit(requests, pendings, **options)
 
         monkeypatch.setattr(backend, "submit_batch", record)

@@ -36,6 +36,7 @@ class Opened:
             cluster={"routers": 1},
             shutdown=self.shut_down.append,
             description="1 router, 1 storage; in memory, nothing kept",
+            atomic_statements=False,
         )
 
     def _connect(self, name: str) -> EngineBackend:
@@ -44,7 +45,7 @@ class Opened:
 
 
 def test_tables_are_made_listed_found_and_dropped() -> None:
-    session = Session(EngineBackend())
+    session = Session(EngineBackend(), atomic_statements=False)
     session.create_table(FLIGHTS)
     session.create_table("seats", like={"flight": [1], "seat": ["1A"]}, primary_key=["flight", "seat"])
 
@@ -59,7 +60,7 @@ def test_tables_are_made_listed_found_and_dropped() -> None:
 
 
 def test_unknown_table_has_the_nearest() -> None:
-    session = Session(EngineBackend())
+    session = Session(EngineBackend(), atomic_statements=False)
     flights = session.create_table(FLIGHTS)
     with pytest.raises(UnknownTableError) as caught:
         session.table("flihgts")
@@ -74,7 +75,7 @@ def test_a_table_that_another_session_made_is_found() -> None:
     backend = EngineBackend()
     backend._create(FLIGHTS)
 
-    assert Session(backend).table("flights").count() == 0
+    assert Session(backend, atomic_statements=False).table("flights").count() == 0
 
 
 @pytest.mark.parametrize(
@@ -91,12 +92,12 @@ def test_a_table_that_another_session_made_is_found() -> None:
 )
 def test_impossible_tables_are_refused(arguments) -> None:
     with pytest.raises((SpecError, UnknownColumnError)):
-        Session(EngineBackend()).create_table(**arguments)
+        Session(EngineBackend(), atomic_statements=False).create_table(**arguments)
 
 
 def test_catalog_changes_can_be_awaited() -> None:
     async def main() -> None:
-        async with Session(EngineBackend()) as session:
+        async with Session(EngineBackend(), atomic_statements=False) as session:
             flights = await session.create_table_nowait(FLIGHTS)
             assert (await flights.insert({"id": 1})).affected == 1
             assert await session.tables_nowait() == ("flights",)
@@ -140,7 +141,7 @@ def test_a_closed_session_s_name_can_be_used_again() -> None:
 
 
 def test_threads_share_a_session() -> None:
-    session = Session(EngineBackend())
+    session = Session(EngineBackend(), atomic_statements=False)
     table = session.create_table("t", like={"k": [1], "v": [1]}, primary_key="k")
     lock = threading.Lock()  # The backend of these tests is not thread-safe; the session is.
 
@@ -193,7 +194,7 @@ def test_no_wait_is_for_ever(wanted: float) -> None:
     with pytest.raises(StatementError, match="timeout_s"):
         Session(EngineBackend(), timeout_s=wanted)
     with pytest.raises(StatementError, match="timeout_s"):
-        Session(EngineBackend()).close(wanted)
+        Session(EngineBackend(), atomic_statements=False).close(wanted)
 
 
 def test_a_frame_s_types_become_the_schema() -> None:
@@ -207,7 +208,11 @@ def test_a_frame_s_types_become_the_schema() -> None:
             "at": pd.to_datetime(["2013-07-04"]).tz_localize("UTC"),
         }
     )
-    schema = Session(EngineBackend()).create_table("t", like=frame, primary_key="id").schema
+    schema = (
+        Session(EngineBackend(), atomic_statements=False)
+        .create_table("t", like=frame, primary_key="id")
+        .schema
+    )
 
     assert [(c.name, c.type, c.nullable) for c in schema.columns] == [
         ("id", DataType.INT32, False),

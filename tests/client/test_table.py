@@ -55,7 +55,7 @@ def backend() -> EngineBackend:
 
 @pytest.fixture
 def flights(backend: EngineBackend) -> Table:
-    table = Session(backend).create_table(FLIGHTS)
+    table = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     assert table.insert(ROWS).result().affected == 3
     return table
 
@@ -186,7 +186,7 @@ def test_rejected_keys_come_back_as_python_values() -> None:
     schema = TableSchema(
         "t", (ColumnDef("at", DataType.TIMESTAMP, False), ColumnDef("n", DataType.INT8)), "at", ("at",)
     )
-    table = Session(EngineBackend()).create_table(schema)
+    table = Session(EngineBackend(), atomic_statements=False).create_table(schema)
     table.insert([{"at": MOMENT, "n": 100}]).result()
 
     result = table.update(None, {"n": col("n") + 100}).result(check=False)
@@ -204,7 +204,7 @@ def test_a_failing_read_fails_alone(flights: Table) -> None:
 
 
 def test_bulk_insert_is_split_along_the_ring_and_has_one_handle(backend: EngineBackend) -> None:
-    table = Session(backend).create_table(FLIGHTS)
+    table = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     n = 3 * ROWS_MAX + 5
     rows = {"id": np.arange(n), "origin": [f"A{i % 100}" for i in range(n)], "delay": np.arange(n) % 1000}
 
@@ -222,7 +222,7 @@ def test_bulk_insert_is_split_along_the_ring_and_has_one_handle(backend: EngineB
 
 
 def test_equal_keys_in_a_split_insert_keep_their_order(backend: EngineBackend) -> None:
-    table = Session(backend).create_table(FLIGHTS)
+    table = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     n = ROWS_MAX + 10
 
     inserted = table.insert({"id": np.zeros(n, np.int32), "seats": np.arange(n)}).result(check=False)
@@ -241,7 +241,9 @@ def test_an_empty_insert_is_a_write_of_no_rows(flights: Table) -> None:
 @pytest.mark.parametrize("form", ["dicts", "numpy", "pandas", "arrow"])
 def test_an_answer_can_be_inserted_again(flights: Table, form: str) -> None:
     answer = flights.select(order_by="id")
-    copy = Session(EngineBackend()).create_table("copy", like=answer, primary_key="id")
+    copy = Session(EngineBackend(), atomic_statements=False).create_table(
+        "copy", like=answer, primary_key="id"
+    )
     rows = {
         "dicts": answer.dicts,
         "numpy": answer.to_numpy,
@@ -256,7 +258,7 @@ def test_an_answer_can_be_inserted_again(flights: Table, form: str) -> None:
 
 def test_tables_without_a_key_refuse_upsert() -> None:
     schema = TableSchema("log", (ColumnDef("at", DataType.INT64, False),), "at")
-    table = Session(EngineBackend()).create_table(schema)
+    table = Session(EngineBackend(), atomic_statements=False).create_table(schema)
     table.insert([{"at": 1}, {"at": 1}]).result()
 
     assert table.count() == 2
@@ -306,7 +308,7 @@ def test_prepared_statements_submit_one_batch(flights: Table, backend: EngineBac
 
 
 def test_prepared_updates_and_mixed_batches(flights: Table, backend: EngineBackend) -> None:
-    session = Session(backend)
+    session = Session(backend, atomic_statements=False)
     add = flights.prepare_update("id = ?", "delay = coalesce(delay, 0) + ?")
     remove = flights.prepare_delete(col("id") == 3)
     total = flights.prepare_aggregate(total=agg.sum("delay"))
@@ -384,7 +386,7 @@ def test_awaiting_is_the_twin_of_waiting(flights: Table) -> None:
 
 
 def test_closed_sessions_refuse(flights: Table, backend: EngineBackend) -> None:
-    session = Session(backend)
+    session = Session(backend, atomic_statements=False)
     table = session.table("flights")
     session.close()
     session.close()
@@ -433,7 +435,7 @@ def test_comparisons_equal_sqlite_whatever_the_spelling() -> None:
         ),
         "id",
     )
-    table = Session(EngineBackend()).create_table(schema)
+    table = Session(EngineBackend(), atomic_statements=False).create_table(schema)
     table.insert(rows).result()
     n_checked = 0
     for name in COLUMNS:

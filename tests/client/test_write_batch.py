@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
@@ -30,7 +31,7 @@ def backend() -> EngineBackend:
 
 @pytest.fixture
 def session(backend: EngineBackend) -> Session:
-    made = Session(backend)
+    made = Session(backend, atomic_statements=False)
     made.create_table(FLIGHTS).insert([{"id": n, "delay": n} for n in range(10)]).result()
     return made
 
@@ -136,19 +137,19 @@ def test_no_writes_are_no_message(session: Session, backend: EngineBackend) -> N
 
 
 def test_rejected_rows_are_told_and_the_others_written(session: Session) -> None:
-    with session.write_batch() as writing:
-        flights = writing.table("flights")
-        flights.insert([{"id": 3}, {"id": 60}])
-        flights.update("id = 4", {"delay": 44})
-    with pytest.raises(errors.RowsRejectedError) as caught:
-        writing.handle.result()
+    writing = session.write_batch()
+    flights = writing.table("flights")
+    flights.insert([{"id": 3}, {"id": 60}])
+    flights.update("id = 4", {"delay": 44})
+    with pytest.raises(errors.RowsRejectedError) as caught, writing:
+        pass
     assert caught.value.applied == "partial"
     results = writing.handle.result(check=False)
     assert [(each.affected, each.rejected) for each in results] == [(1, 1), (1, 0)]
     assert delays(session)[4] == 44
 
 
-def test_prepared_writes_are_added_or_transacted(session: Session) -> None:
+def test_prepared_writes_are_added_or_submitted(session: Session) -> None:
     flights = session.table("flights")
     set_delay = flights.prepare_update("id = ?", "delay = ?")
     with session.write_batch() as writing:
@@ -203,6 +204,14 @@ def store() -> Iterator[crescando.Store]:
         yield opened
 
 
+N_WRITERS = 16
+"""Leaving a write batch waits, so it takes threads to keep several transfers in flight."""
+
+
+def draw(random: Random) -> tuple[int, ...]:
+    return *random.sample(range(N_ACCOUNTS), 2), random.randrange(1, 9)
+
+
 def transfer(session: Session, source: int, target: int, amount: int) -> crescando.WriteBatchHandle:
     with session.write_batch() as moving:
         accounts: Table = moving.table("accounts")
@@ -232,15 +241,13 @@ def test_every_read_sees_transfers_whole(store: crescando.Store) -> None:
     for watcher in watchers:
         watcher.start()
     random = Random(7)
-    handles = []
-    for n in range(300):
-        source, target = random.sample(range(N_ACCOUNTS), 2)
-        handles.append(transfer(store.session(f"s{n % 2}"), source, target, random.randrange(1, 9)))
-    for handle in handles:
-        assert [each.affected for each in handle.result()] == [1, 1, 1]
+    with ThreadPoolExecutor(N_WRITERS) as pool:
+        transfers = [pool.submit(transfer, store.session(f"s{n % 2}"), *draw(random)) for n in range(300)]
     stop.set()
     for watcher in watchers:
         watcher.join()
+    for done in transfers:
+        assert [each.affected for each in done.result().result()] == [1, 1, 1]
     assert not failures
     assert store.table("log").count() == 300
     replicas = store.cluster.replicas("accounts")
@@ -259,15 +266,13 @@ def test_transfers_stay_whole_when_an_owner_dies_among_them() -> None:
         opened.create_table("log", like={"entry": [1]}, partition_key="entry")
         accounts.insert({"id": list(range(N_ACCOUNTS)), "euro": [EACH] * N_ACCOUNTS}).result()
         random = Random(11)
-        handles = []
-        for n in range(200):
-            if n == 100:
-                opened.cluster.kill(opened.cluster.replicas("accounts")[0][0])
-            source, target = random.sample(range(N_ACCOUNTS), 2)
-            handles.append(transfer(opened, source, target, random.randrange(1, 9)))
-        for handle in handles:
+        with ThreadPoolExecutor(N_WRITERS) as pool:
+            transfers = [pool.submit(transfer, opened, *draw(random)) for _ in range(200)]
+            transfers[50].result()
+            opened.cluster.kill(opened.cluster.replicas("accounts")[0][0])
+        for done in transfers:
             try:
-                results = handle.result(60)
+                results = done.result().result()
             except errors.CountUnknownError:
                 continue  # It happened, and whoever could count it is gone.
             assert [each.affected for each in results] == [1, 1, 1]
@@ -293,9 +298,9 @@ def test_a_dropped_table_refuses_the_whole(store: crescando.Store) -> None:
     session = store.session("late")
     session.table("brief")
     store.drop_table("brief")
-    with session.write_batch() as writing:
-        writing.table("log").insert({"entry": 1})
-        writing.table("brief").insert({"n": 1})
-    with pytest.raises(errors.CrescandoError):
-        writing.handle.result()
+    writing = session.write_batch()
+    writing.table("log").insert({"entry": 1})
+    writing.table("brief").insert({"n": 1})
+    with pytest.raises(errors.UnknownTableError), writing:
+        pass
     assert store.table("log").count() == before

@@ -36,7 +36,7 @@ def backend() -> EngineBackend:
 
 @pytest.fixture
 def session(backend: EngineBackend) -> Session:
-    return Session(backend)
+    return Session(backend, atomic_statements=False)
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def test_a_passed_deadline_is_unknown_and_the_store_stays_usable(
 
 
 def test_the_session_s_default_deadline_applies_everywhere(backend: EngineBackend) -> None:
-    session = Session(backend, timeout_s=0.01)
+    session = Session(backend, timeout_s=0.01, atomic_statements=False)
     flights = session.create_table(FLIGHTS)
     backend.hold()
 

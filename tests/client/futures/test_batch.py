@@ -44,7 +44,7 @@ def test_no_wait_is_lost_between_two_threads() -> None:
 def test_refused_ones_are_sent_again_unasked(stretch: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stretches, "SLICE_SIZE", stretch)
     backend = EngineBackend()
-    flights = Session(backend).create_table(FLIGHTS)
+    flights = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     insert = flights.prepare_update("id = ?", "origin = ?")
     flights.insert([{"id": n} for n in range(4)]).result()
     backend.hold()
@@ -59,7 +59,7 @@ def test_refused_ones_are_sent_again_unasked(stretch: int, monkeypatch: pytest.M
 def test_a_session_that_closes_between_two_stretches_loses_no_handle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stretches, "SLICE_SIZE", 2)
     backend = EngineBackend()
-    flights = Session(backend).create_table(FLIGHTS)
+    flights = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     flights.insert([{"id": n} for n in range(5)]).result()
     submit, n_batches = backend.submit_batch, 0
 
@@ -113,7 +113,7 @@ def test_everything_one_handle_can_do_a_handle_of_many_can() -> None:
 
 def test_a_batch_that_is_refused_whole_sends_nothing() -> None:
     backend = EngineBackend()
-    flights = Session(backend).create_table(FLIGHTS)
+    flights = Session(backend, atomic_statements=False).create_table(FLIGHTS)
     flights.insert({"id": 1}).result()
     read = flights.prepare_select(["id"], "id = ?")
     backend.hold()
