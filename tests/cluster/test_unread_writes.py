@@ -171,13 +171,15 @@ held_or_not = pytest.mark.parametrize("is_held", [True, False], ids=["held", "di
 @held_or_not
 @each_dialect
 @pytest.mark.parametrize(("sql", "cause"), STATEMENTS.values(), ids=STATEMENTS)
-def test_close_raises_the_error_of_an_unread_statement(store, dialect, sql, cause, is_held):
+def test_close_raises_the_error_of_an_unread_statement(store, caplog, dialect, sql, cause, is_held):
     session = store.session("other", dialect=dialect)
     handles = [session.sql_nowait(sql)]
     if not is_held:
         handles.clear()
     close_raising(session, cause)
+    handles.clear()
     store.close()
+    assert len(logged(caplog)) == 1
 
 
 @each_dialect
@@ -226,7 +228,6 @@ def test_close_ignores_failed_reads(store, dialect, query, is_held):
         session.sql(query)
     store.close()
     assert session.is_closed
-    handles.clear()  # A discarded statement that has failed is logged, which a later test would see.
 
 
 @pytest.fixture
