@@ -156,11 +156,11 @@ def test_scans_do_not_wait_for_a_process_that_falls_behind():
     replica, reads = SoleReplica(readers.Readers(1, SERIAL, pytest.fail)), [(object(), ())]
     replica._engine = engine = object()
     replica.close_for_cycle(behind := busy_process(1, False), engine)
-    scan = replica.scan(reads)
+    scan = replica.scan(reads, 0)
     for _ in range(CYCLES_MAX):
         assert not scan.done()
         replica.close_for_cycle(behind, engine)
-    assert (scan.result(), replica.scan(reads)) == (None, None)
+    assert (scan.result(), replica.scan(reads, 0)) == (None, None)
 
 
 def test_a_scan_begins_between_cycles_once_one_has_executed_all_that_preceded_it(monkeypatch):
@@ -170,7 +170,7 @@ def test_a_scan_begins_between_cycles_once_one_has_executed_all_that_preceded_it
     waiting, positions = [], []
     for position, has_empty_queue in enumerate([True, True, False, True, True]):
         replica.close_for_cycle(busy_process(position, has_empty_queue), None)
-        waiting.append(replica.scan(reads))
+        waiting.append(replica.scan(reads, 0))
         positions.append([each.result() for each in waiting if each.done()])
     assert positions == [[], [], [1], [1], [1, 3, 3]]
 

@@ -339,3 +339,12 @@ def test_timeout_before_any_write_reports_no_effect(statement):
         with pytest.raises(errors.DeadlineError, match="had no effect") as caught:
             store.sql(statement.format(endless), timeout_s=0.2)
         assert caught.value.applied == "no"
+
+
+def test_an_unread_failure_is_logged_once_if_its_handle_outlives_the_session(store, caplog):
+    session = store.session("brief")
+    handle = session.sql_nowait("INSERT INTO t SELECT * FROM t")
+    with pytest.raises(errors.RowsRejectedError):
+        session.close()
+    del handle
+    assert caplog.text.count("never read") == 1

@@ -66,7 +66,7 @@ class UnreadWrites:
         self.statements: dict[Statement, int] = {}
         self._backend = backend
         self._discarded: deque[UnreadWrite] = deque()
-        self._is_polling = False
+        self._is_polling = self._is_closed = False
         self._first: tuple[int, Exception] | None = None
         self._token = object()
 
@@ -85,7 +85,8 @@ class UnreadWrites:
 
     def discard_statement(self, statement: Statement) -> None:
         """Take over a statement whose handle was discarded unread."""
-        statement.add_done_callback(self._report_statement)
+        if not self._is_closed:  # Otherwise `close` has reported it.
+            statement.add_done_callback(self._report_statement)
 
     def in_flight(self) -> list[OperationFuture]:
         """Return the operations that have not completed; called in the store's thread, like `_poll`."""
@@ -107,6 +108,7 @@ class UnreadWrites:
                 self._report_statement(statement)
             elif (number := self.statements.pop(statement, None)) is not None:
                 self._keep(number, ClosedError(_UNFINISHED))
+        self._is_closed = True
 
     def take_error(self) -> Exception | None:
         """Return the error of the first failed write, once."""
