@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 import crescando
 from crescando.common.logs import get_logger
-from crescando.errors import ClosedError, CrescandoError
+from crescando.errors import ClosedError, CrescandoError, OperationError, StatementError
 from crescando.nodes.server.systemd import notify
 from crescando.runtime.interpreter import share_heap
-from crescando.session.store import CLOSE_TIMEOUT_S
 from crescando_postgres.server import Server, new_event_loop
 
 if TYPE_CHECKING:
@@ -26,6 +25,8 @@ if TYPE_CHECKING:
 PROGRAM = "crescando-postgres"
 
 _SIGNALS = signal.SIGINT, signal.SIGTERM
+
+_CLOSE_S = 10.0
 
 _COLLECTOR_THRESHOLDS = 10_000, 200, 50
 """Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as
@@ -98,8 +99,8 @@ def owning(store: crescando.Store[Any]) -> Iterator[crescando.Store[Any]]:
     try:
         yield store
     finally:
-        store._finish_and_close(CLOSE_TIMEOUT_S)
-        store._take_unread_error()
+        with suppress(ClosedError, OperationError, StatementError):
+            store.close(_CLOSE_S)
 
 
 def share_directory(store: crescando.Store[Any]) -> None:
