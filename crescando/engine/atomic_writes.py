@@ -7,7 +7,7 @@ tried, so that its storage process can learn or vote whether to execute it; see 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple, Protocol, TypeGuard
 
 from msgspec.structs import replace
@@ -38,10 +38,11 @@ class Trial(NamedTuple):
 class SpeculatingEngine(Protocol):
     """An engine that executes `ATOMIC` operations, and can try writes."""
 
-    def try_writes(self, writes: Sequence[Operation]) -> Trial:
+    def try_writes(self, writes: Sequence[Operation], uncertain: Container[int]) -> Trial:
         """Execute writes in order on copies of their rows; each sees what the earlier ones have not rejected.
 
-        The trial may end early, but includes all writes at the first position.
+        The trial ends before the first write whose effect can depend on one at an `uncertain` position. It
+        may end earlier, but includes all writes at the first position.
         """
         ...
 

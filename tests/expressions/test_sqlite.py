@@ -143,7 +143,7 @@ def _tables(rng: random.Random) -> tuple[sqlite3.Connection, Table]:
     base.execute("PRAGMA case_sensitive_like = ON")
     base.execute("CREATE TABLE t (id INTEGER, a INTEGER, b INTEGER, x REAL, s TEXT, r TEXT)")
     base.executemany("INSERT INTO t VALUES (:id, :a, :b, :x, :s, :r)", rows)
-    table = Session(EngineBackend()).create_table(SCHEMA)
+    table = Session(EngineBackend(), atomic_statements=False).create_table(SCHEMA)
     table.insert(rows).result()
     return base, table
 

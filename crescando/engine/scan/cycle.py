@@ -42,6 +42,7 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
 from crescando.engine.scan.write.capture import ChangeRecorder
+from crescando.engine.scan.write.contention import Touches
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
 from crescando.engine.scan.write.rehearsal import rehearse
@@ -262,11 +263,26 @@ class Cycle:
         for group in self._writes:
             builder.add_writes(group, self._tally)
 
-    def try_writes(self) -> WriteTally:
-        """Like `finish`, but leave the table unchanged, and return the rows that the writes reject."""
-        if (self._dirty_rows.n_rows or self._inserts) and not self._is_append_only():
-            self._replay(None)
-        return self._tally
+    def try_writes(self, is_uncertain: Mask) -> tuple[WriteTally, int]:
+        """Like `finish`, but leave the table unchanged. Return the rejected rows, and `Touches.n_certain`."""
+        if not (self._dirty_rows.n_rows or self._inserts) or self._is_append_only():
+            return self._tally, self._n_operations
+        touches = self._stored_touches() if is_uncertain.any() else None
+        self._replay(touches)
+        return self._tally, self._n_operations if touches is None else touches.n_certain(is_uncertain)
+
+    def _stored_touches(self) -> Touches:
+        touches, (images, slot_images) = Touches(self._table), self._make_images()
+        for rows in self._inserts.values():
+            valid = rows.error == 0
+            touches.add(slot_images[rows.slot[valid]], rows.group.order[rows.operation[valid]])
+        matching = [index for index in range(len(self._groups)) if index not in self._inserts]
+        if matching and images.n_stored:
+            for index, found in self._rematch(
+                images, np.arange(images.n_stored), matching, 0, self._n_operations
+            ):
+                touches.add(found.rows, self._groups[index].order[found.operations])
+        return touches
 
     def report_in_steps(
         self, builder: ResultBuilder, workers: Workers, cancelled: Cancelled

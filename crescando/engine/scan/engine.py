@@ -11,7 +11,17 @@ Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``ben
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Container,
+    Generator,
+    Hashable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from functools import lru_cache, partial
 from itertools import chain
 from math import inf
@@ -1044,22 +1054,23 @@ class ScanEngine(OldEngineMethods):
             self._execute_on(table, groups, n_operations, builder, cancelled)
         return n_operations
 
-    def try_writes(self, writes: Sequence[Operation]) -> Trial:
+    def try_writes(self, writes: Sequence[Operation], uncertain: Container[int]) -> Trial:
         """See `SpeculatingEngine.try_writes`. A large write is tried only if it is at the first position."""
         from crescando.engine.scan.write.trials import without_large
 
         self._before_executing(writes)
         try:
-            return self._try(writes, stops_at_large=writes[0].position < writes[-1].position)
+            return self._try(writes, uncertain, stops_at_large=writes[0].position < writes[-1].position)
         except LargeWritesFound as found:
-            return self.try_writes(without_large(writes, found.indices.item(0)))
+            return self.try_writes(without_large(writes, found.indices.item(0)), uncertain)
 
-    def _try(self, writes: Sequence[Operation], *, stops_at_large: bool) -> Trial:
+    def _try(self, writes: Sequence[Operation], uncertain: Container[int], *, stops_at_large: bool) -> Trial:
         from crescando.engine.scan.cycle import Cycle
         from crescando.engine.scan.write.trials import try_large_write
 
         builder, evaluator = ResultBuilder(map(_SENDER, writes)), self._evaluator
         work, n_operations = self._by_table(writes, builder)
+        is_uncertain, upto = np.array([x.position in uncertain for x in writes]), writes[-1].position
         with np.errstate(all="ignore"):
             for table, groups in work if self._ranges else ():
                 table.compact()
@@ -1069,7 +1080,9 @@ class ScanEngine(OldEngineMethods):
                     cycle.scan(
                         self._block_rows, self._workers, stops_at_large=stops_at_large or not writes[1:]
                     )
-                    tally = cycle.try_writes()
+                    tally, n_certain = cycle.try_writes(is_uncertain)
+                    if n_certain < len(writes):
+                        upto = min(upto, writes[n_certain].position - 1)
                 except LargeWritesFound:
                     if stops_at_large:
                         raise
@@ -1079,7 +1092,7 @@ class ScanEngine(OldEngineMethods):
                     builder.add_writes(group, tally)
                 if any(group.plan.shape.may_grow for group in groups):
                     table.n_changed += cycle.n_dirty + 1  # The strings of a failing write stay unused.
-        return Trial(writes[-1].position, self._ranges, rejections_of(builder.results(self._executed)))
+        return Trial(upto, self._ranges, rejections_of(builder.results(self._executed)))
 
     def _by_table(
         self, operations: Sequence[DataEntry], builder: ResultBuilder

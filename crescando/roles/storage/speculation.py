@@ -17,8 +17,9 @@ Invariants:
 
 - Every process that writes a dependent commit also writes the earlier ones of its run. So all know the
   outcomes that a vote assumes, and count it at the same log position.
-- A trial depends on no write outside its run that is not yet executed. A process logs what it has executed
-  before it votes, so a restart cannot recover a commit without the writes that let it succeed.
+- No vote depends on a write outside its run that is not yet executed. A process logs what it has executed
+  before it votes, so a restart cannot recover a commit without the writes that let it succeed. The ordinary
+  writes between the commits are tried too, and the run ends where one shares a row with another write.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ import numpy as np
 from crescando.common.scopes import covers
 from crescando.engine.atomic_writes import Trial, can_speculate
 from crescando.engine.base import Engine
-from crescando.engine.statement.operations import Entry, Operations
+from crescando.engine.statement.operations import Entry, Operations, singles
 from crescando.engine.statement.shape import Operation, reads_other_table
 from crescando.engine.write_results import Written
 from crescando.roles.storage.pending_commits import PendingCommit, WrittenRanges, is_read
 from crescando.routing.control import RunVote
-from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
+from crescando.types import KeyRange, ProcessId, Scope
 
 REJECTED = "a write has rejected a row"
 """The `PendingCommit.refusal` of a commit that is reported with its rejected rows."""
@@ -102,6 +103,14 @@ class _Member(NamedTuple):
     is_dependent: bool
 
 
+class _Run(NamedTuple):
+    """Commits, their `writes` with the ordinary ones between them, and the positions of the latter."""
+
+    members: list[_Member]
+    writes: list[Operation]
+    uncertain: set[int]
+
+
 def decide_run(entries: Sequence[Entry | PendingCommit], start: int, engine: Engine) -> None:
     """Try the commit at an index of a cycle's entries, and decide it and its run if they need no votes."""
     for commit, _, is_rejected in _try(_run_at(entries, start), engine):
@@ -125,26 +134,28 @@ def vote_on_run(entries: Sequence[Entry | PendingCommit], engine: Engine) -> Run
         rejected += [commit.position] * is_rejected
         dependent += [commit.position] * is_dependent
     positions = tuple(each.position for each in voted)
-    return RunVote(run[0].commit.owned, positions, tuple(rejected), tuple(dependent))
+    return RunVote(run.members[0].commit.owned, positions, tuple(rejected), tuple(dependent))
 
 
-def _run_at(entries: Sequence[Entry | PendingCommit], start: int) -> list[_Member]:
+def _run_at(entries: Sequence[Entry | PendingCommit], start: int) -> _Run:
     """Return the commits that can share a trial with the one at an index."""
     head = entries[start]
     assert isinstance(head, SpeculativeCommit)
-    run, writers = [_Member(head, False)], head.writers
-    inside, outside = WrittenRanges(), WrittenRanges()
+    run, writers = _Run([_Member(head, False)], [*head.writes], set()), head.writers
+    inside, outside, between = WrittenRanges(), WrittenRanges(), list[Operation]()
     inside.add(head.written)
     n_max = head.run_max if head.refusal is None else 1
     for entry in entries[start + 1 : start + _ENTRIES_PER_COMMIT * n_max]:
-        if len(run) == n_max:
+        if len(run.members) == n_max or len(run.uncertain) + len(between) > _ENTRIES_PER_COMMIT * n_max:
             break
         if isinstance(entry, SpeculativeCommit) and _is_decided_alike(entry, head):
             is_dependent = inside.overlap(entry.written)
             is_countable = not (is_dependent and entry.is_voted) or entry.writers <= writers
             if is_countable and not outside.overlap(entry.written):
-                run.append(_Member(entry, is_dependent))
-                writers &= entry.writers
+                run.members.append(_Member(entry, is_dependent))
+                run.writes.extend([*between, *entry.writes])
+                run.uncertain.update(each.position for each in between)
+                writers, between = writers & entry.writers, []
                 inside.add(entry.written)
                 continue
         if isinstance(entry, PendingCommit):
@@ -152,7 +163,7 @@ def _run_at(entries: Sequence[Entry | PendingCommit], start: int) -> list[_Membe
         elif not isinstance(entry, Operation | Operations) or reads_other_table(entry.shape):
             break
         elif not is_read(entry):
-            outside.add([(entry.shape.table, FULL_RING)])
+            between += singles([entry])
     return run
 
 
@@ -160,14 +171,15 @@ def _is_decided_alike(commit: SpeculativeCommit, head: SpeculativeCommit) -> boo
     return commit.refusal is None and commit.is_voted == head.is_voted and commit.owned == head.owned
 
 
-def _try(run: Sequence[_Member], engine: Engine) -> Iterator[tuple[SpeculativeCommit, bool, bool]]:
+def _try(run: _Run, engine: Engine) -> Iterator[tuple[SpeculativeCommit, bool, bool]]:
     """Yield the members whose trial no failure has spoiled, each with whether it has rejected a row."""
     assert can_speculate(engine)
-    trial = engine.try_writes([write for commit, _ in run for write in commit.writes])
-    for index, (commit, _) in enumerate(run):
+    tables = {write.shape.table for commit, _ in run.members for write in commit.writes}
+    trial = engine.try_writes([each for each in run.writes if each.shape.table in tables], run.uncertain)
+    for index, (commit, _) in enumerate(run.members):
         commit.run_max = min(RUN_MIN + 4 * index, RUN_MAX)
     spoiled = WrittenRanges()
-    for commit, is_dependent in run:
+    for commit, is_dependent in run.members:
         if commit.position > trial.upto:
             return
         is_spoiled, is_rejected = spoiled.overlap(commit.written), commit.position in trial.rejections

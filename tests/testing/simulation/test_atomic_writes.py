@@ -42,6 +42,7 @@ def failed_writes_are_replayed(monkeypatch):
 
 
 def runs_ignore_other_writes(monkeypatch):
+    """Try a run without the ordinary writes between its commits."""
     monkeypatch.setattr(speculation, "is_read", lambda entry: True)
 
 
