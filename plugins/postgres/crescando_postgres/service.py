@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import crescando
 from crescando.common.logs import get_logger
-from crescando.errors import ClosedError, CrescandoError, OperationError, StatementError
+from crescando.errors import ClosedError, CrescandoError, DiskError, OperationError, StatementError
 from crescando.nodes.server.systemd import notify
 from crescando.runtime.interpreter import share_heap
 from crescando_postgres.server import Server, new_event_loop
@@ -99,8 +99,12 @@ def owning(store: crescando.Store[Any]) -> Iterator[crescando.Store[Any]]:
     try:
         yield store
     finally:
-        with suppress(ClosedError, OperationError, StatementError):
+        try:
             store.close(_CLOSE_S)
+        except DiskError:
+            raise
+        except ClosedError, OperationError, StatementError:
+            pass  # The session has logged it.
 
 
 def share_directory(store: crescando.Store[Any]) -> None:
