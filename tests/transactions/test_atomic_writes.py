@@ -76,6 +76,17 @@ def test_a_large_insert_does_not_outdate_the_operations_of_other_sessions(store,
     assert store.schemas()["t"].version == before
 
 
+@pytest.mark.parametrize("check", ["", "CHECK (a >= 0)"])
+def test_a_read_does_not_overtake_a_write_that_a_schema_change_has_outdated(store, check):
+    create(store, f"(id bigint PRIMARY KEY, a int {check}, b int)").insert(numbered(20)).result()
+    with store.session("other") as other:
+        table = other.table("t")
+        update, read = table.prepare_update("id > ?", "a = a + 1"), table.prepare_select("a", "id = ?")
+        store.sql("ALTER TABLE t ADD CHECK (b > 0)")
+        written, found = other.submit_many([update.bind((0,)), read.bind((3,))])
+        assert (written.result().affected, found.result().rows()) == (20, [(4,)])
+
+
 def test_a_violated_check_names_its_constraint_and_values(store):
     table = create(store, "(id bigint PRIMARY KEY, a int, b int DEFAULT 40, CONSTRAINT fits CHECK (a <= b))")
     table.insert(numbered(40)).result()

@@ -338,6 +338,8 @@ class _WriteHandleBase(_Handle[T]):
             If the timeout expires.
         RefusedError, LostError
             If the write will never become stable.
+        RowsRejectedError
+            If an all-or-nothing write has failed, as in `result`.
         """
         self._dispatcher.check_process()
         refuse_reentry()
