@@ -81,8 +81,9 @@ class CatalogRequests(ConfigRequests):
 
     def refresh_catalog(self) -> Future[Catalog]:
         """Fetch the leader's catalog and cache it."""
-        if self._has_current_catalog():
-            return self._fetched
+        # A pending request may change the catalog.
+        if not (self._futures or self._operations) and (current := self.current_catalog()) is not None:
+            return current
         done: Future[Catalog] = Future()
 
         def accept(catalog: Catalog, *, is_last: bool) -> bool:
@@ -100,11 +101,12 @@ class CatalogRequests(ConfigRequests):
         """Forget the lost temporary objects of a closed session, at the next change of the catalog."""
         self.call_later(0, partial(self._lost.forget, namespace))
 
-    def _has_current_catalog(self) -> bool:
-        """Return whether the leader would send the cached catalog, even after the pending requests."""
-        if self._cached_config is None or self._closed or self._futures or self._operations:
-            return False
-        return (sole := self.sole_config()) is not None and sole[1] is self._cached_config
+    def current_catalog(self) -> Future[Catalog] | None:
+        """See `Backend.current_catalog`."""
+        if self._cached_config is None or self._closed:
+            return None
+        is_current = (sole := self.sole_config()) is not None and sole[1] is self._cached_config
+        return self._fetched if is_current else None
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         """Create a table; the result is its schema with catalog ids."""

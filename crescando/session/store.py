@@ -1233,8 +1233,11 @@ class Session:
         return f"<session {self.name!r}, {state}>"
 
     def _fetch_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
-        self._dispatcher.check_entry()
-        return ControlHandle(self._dispatcher, self._dispatcher.backend.refresh_catalog(), finish, what)
+        dispatcher = self._dispatcher
+        dispatcher.check_entry()
+        # A session that runs one statement at a time has no pending request to follow.
+        current = None if dispatcher.party is None else dispatcher.backend.current_catalog()
+        return ControlHandle(dispatcher, current or dispatcher.backend.refresh_catalog(), finish, what)
 
 
 class _Subsession(Session):

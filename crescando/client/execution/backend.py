@@ -359,6 +359,10 @@ class Backend(Protocol):
         """Fetch the current catalog from the leader and cache it."""
         ...
 
+    def current_catalog(self) -> Future[Mapping[str, TableSchema]] | None:
+        """Return the cached catalog as a completed future, if the leader is known to have no later one."""
+        ...
+
     def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
         """Record the definitions of a committed `publication`, in case the temporary ones are lost."""
         ...

@@ -14,12 +14,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
-from crescando.client.execution.handles import PENDING, WriteHandle, _Handle
+from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
+from crescando.client.execution.handles import _Handle
 from crescando.client.execution.outages import confirming
-from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Steps
-from crescando.common.threads import Future
 from crescando.errors import (
     PostgresError,
     PredicateError,
@@ -32,15 +29,15 @@ from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
 from crescando.query.execute.plans import PlanContext
-from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError, refuse_non_query
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
+from crescando.query.postgres.handles import Submitted, TranslatedHandle
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
-from crescando.sql.clock import CLOCK, Clock
+from crescando.sql.clock import Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
@@ -174,54 +171,53 @@ class PostgresExecutor:
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        return self._clock(text).run(self._submit, text, Parameters.of(params), planned_for)
+        clock = self._clock(text)
+        return clock.run(
+            self._submit, Submitted(executor.dispatcher, text, Parameters.of(params), planned_for, clock)
+        )
 
-    def _submit(self, text: str, parameters: Parameters, planned_for: PlannedFor | None) -> Any:
-        executor, dispatcher = self._executor, self._executor.dispatcher
-
+    def _submit(self, statement: Submitted) -> Any:
+        executor, dispatcher = self._executor, statement.dispatcher
         if dispatcher.home is not dispatcher:
-            return self._enqueue(dispatcher, text, parameters, planned_for)
-        if executor.is_idle and len(text) <= CACHED_LENGTH_MAX:
+            return self._enqueue(statement)
+        if executor.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
             try:
-                bound = self._dialect.bind(text, parameters, verified(dispatcher.catalog(), planned_for))
-                started = executor.submit(bound.source, bound.values, bound.translated.used, or_enqueue=False)
+                translated, source, values = self._bind(statement, dispatcher.catalog())
+                started = executor.submit(source, values, translated.used, or_enqueue=False)
                 if started is not None:
-                    return self._follow(bound, started, dispatcher, text, parameters, planned_for)
+                    return self._follow(statement, translated, started)
             except StatementError:
                 pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
-        start = partial(self._start, text, parameters, planned_for)
+        start = partial(self._start, statement)
         return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(start, run)))
 
-    def _enqueue(
-        self, dispatcher: Dispatcher, text: str, parameters: Parameters, planned_for: PlannedFor | None
-    ) -> StatementHandle:
+    def _bind(self, statement: Submitted, catalog: Catalog) -> _Bound:
+        return self._dialect.bind(
+            statement.text, statement.parameters, verified(catalog, statement.planned_for)
+        )
+
+    def _enqueue(self, statement: Submitted) -> StatementHandle:
         """Queue a statement, which the worker then completes."""
 
         def complete(run: StatementRun, catalog: Catalog) -> Any:
-            return self._perform(run, text, parameters, verified(catalog, planned_for))
+            catalog = verified(catalog, statement.planned_for)
+            return self._perform(run, statement.text, statement.parameters, catalog)
 
-        return self._executor.enqueue(dispatcher, lambda run: self._translating(run, partial(complete, run)))
+        return self._executor.enqueue(
+            statement.dispatcher, lambda run: self._translating(run, partial(complete, run))
+        )
 
-    def _start(
-        self,
-        text: str,
-        parameters: Parameters,
-        planned_for: PlannedFor | None,
-        run: StatementRun,
-        catalog: Catalog,
-    ) -> Any:
-        bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
-        run.planned_for, run.text = bound.translated.used, text
-        started = self._executor.start(run, bound.source, bound.values)
-        return run.track(self._follow(bound, started, run.dispatcher, text, parameters, planned_for))
+    def _start(self, statement: Submitted, run: StatementRun, catalog: Catalog) -> Any:
+        translated, source, values = self._bind(statement, catalog)
+        run.planned_for, run.text = translated.used, statement.text
+        return run.track(self._follow(statement, translated, self._executor.start(run, source, values)))
 
-    def _follow(self, bound: _Bound, started: Any, dispatcher: Dispatcher, *statement: Any) -> Any:
-        """Return the result or the handle of a statement; `statement` has the arguments of `_enqueue`."""
+    def _follow(self, statement: Submitted, translated: Translated, started: Any) -> Any:
+        """Return the result or the handle of a statement."""
         if not isinstance(started, _Handle):
-            return presented(started, bound.translated)
-        restart = partial(CLOCK.get().run, self._enqueue, dispatcher, *statement)
-        handle = _TranslatedHandle(dispatcher, started, bound.translated, restart)
-        return handle.driven() if bound.translated.is_write else handle
+            return presented(started, translated)
+        handle = TranslatedHandle(statement.dispatcher, started, translated, statement, self._enqueue)
+        return handle.driven() if translated.is_write else handle
 
     def describe(self, text: str, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
@@ -310,82 +306,3 @@ class PostgresExecutor:
         finally:
             if transaction.can_continue:
                 transaction.savepoint("release", name)()
-
-
-class _TranslatedHandle(_Handle[Any]):
-    """A translation that was started outside a transaction. `restart` queues the statement again."""
-
-    __slots__ = ("_dispatcher", "_is_cancelled", "_restart", "_restarted", "_started", "_translated")
-
-    def __init__(
-        self, dispatcher: Dispatcher, started: Any, translated: Translated, restart: Callable[[], Any]
-    ) -> None:
-        self._dispatcher, self._translated, self._restart = dispatcher, translated, restart
-        self._started = started
-        self._restarted: Any = None
-        self._is_cancelled = False
-
-    def driven(self) -> StatementHandle:
-        """Return a handle that proceeds without a waiter, as a write must."""
-        done: Future[Any] = Future()
-        done.set_running_or_notify_cancel()
-        self._dispatcher.unread.watch(done)
-        _drive(self._steps(), done)
-        run = StatementRun(self._dispatcher, 0.0)
-        run.track(self)
-        return StatementHandle(run, done)
-
-    def _first_attempt(self) -> Promise[Any] | None:
-        return self._started._first_attempt() if type(self._started) is QueryHandle else None
-
-    def _peek(self) -> Any:
-        if type(self._started) is not QueryHandle or self._restarted is not None:
-            return PENDING
-        try:
-            answer = self._started._peek()
-        except PredicateError, TableChangedError:
-            return PENDING  # `_steps` meets it again.
-        return answer if answer is PENDING else presented(answer, self._translated)
-
-    def _steps(self) -> Steps[Any]:
-        if self._restarted is None:
-            try:
-                result = yield from self._started._steps()
-            except PredicateError as error:
-                raise PostgresError.of(error) from None
-            except TableChangedError:
-                if self._is_cancelled:
-                    raise
-                self._restarted = self._restarted or self._restart()
-            else:
-                if isinstance(self._started, WriteHandle):
-                    result = self._started._checked(result, True)
-                return presented(result, self._translated)
-        return (yield from self._restarted._steps())
-
-    def done(self) -> bool:
-        return bool((self._restarted or self._started).done())
-
-    def cancel(self) -> None:
-        """Cancel the statement, unless it has completed or its write has been sent."""
-        self._is_cancelled = True
-        (self._restarted or self._started).cancel()
-
-    def _abandon(self) -> None:
-        (self._restarted or self._started)._abandon()
-
-    def _name(self) -> str:
-        return "the statement"
-
-
-def _drive(steps: Steps[Any], done: Future[Any], _: object = None) -> None:
-    """Run steps without a waiter, and pass on their outcome."""
-    try:
-        while (awaited := next(steps)).done():
-            pass
-    except StopIteration as stop:
-        done.set_result(stop.value)
-    except Exception as error:  # noqa: BLE001  # The waiter receives it.
-        done.set_exception(error)
-    else:
-        awaited.add_done_callback(partial(_drive, steps, done))

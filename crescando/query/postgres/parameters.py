@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from crescando.common.dates import dt
 from crescando.datatypes import BY_CLASS
@@ -23,7 +25,7 @@ _NUMBERS = (*_INTEGERS, oids.NUMERIC)
 _OIDS = {bool: oids.BOOL, float: oids.FLOAT8, bytes: oids.BYTEA, dt.date: oids.DATE}
 
 
-class Parameters(NamedTuple):
+class Parameters(Struct, gc=False):
     """A copy of the values of ``$1``, ``$2`` and so on. The OID 0 leaves the type to the statement."""
 
     oids: tuple[int, ...]
@@ -38,7 +40,12 @@ class Parameters(NamedTuple):
             message = "PostgreSQL's dialect has no named parameters; write $1, $2 and pass a sequence"
             raise PostgresError("42P02", message)
         values = params if type(params) in (tuple, list) else by_key(params).values()
-        return cls(*zip(*map(_typed, values), strict=True)) if len(values) else cls((), ())
+        kinds, typed = [], []
+        for each in values:
+            oid, value = _typed(each)
+            kinds.append(oid)
+            typed.append(value)
+        return cls(tuple(kinds), tuple(typed))
 
     def read_as(self, inferred: Sequence[int]) -> list[Any]:
         """Return the values, with those of unknown type parsed as the types that the statement requires."""

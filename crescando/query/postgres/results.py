@@ -12,8 +12,6 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.statement.shape import Column
 from crescando.protocol.result_block import ResultPage
-from crescando.sql.postgres import oids
-from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.statements import Translated
 
 
@@ -27,17 +25,10 @@ def presented(result: Any, translated: Translated) -> Any:
         return result
     if translated.warnings:
         result = replace(result, warnings=(*result.warnings, *translated.warnings))
-    fields = translated.outputs
-    names = tuple(each.name for each in fields)
-    if names == result.names and not any(map(_width, fields)):
+    if translated.names == result.names and not translated.is_padded:
         return result
-    columns = tuple(map(_padded, result._columns, map(_width, fields)))
-    return replace(result, _page=ResultPage.of((), names, columns))
-
-
-def _width(field: ResultField) -> int:
-    """Return the length of a ``char(n)``, which is stored without trailing spaces; otherwise 0."""
-    return max(0, field.typmod - oids.HEADER) if field.oid == oids.BPCHAR else 0
+    columns = tuple(map(_padded, result._columns, [each.padded_width for each in translated.outputs]))
+    return replace(result, _page=ResultPage.of((), translated.names, columns))
 
 
 def _padded(column: Column, width: int) -> Column:

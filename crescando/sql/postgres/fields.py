@@ -26,6 +26,11 @@ class ResultField(NamedTuple):
     origin: tuple[int, int] = (0, 0)
     """The OID of the table that the values come from, and the number of the column."""
 
+    @property
+    def padded_width(self) -> int:
+        """The length of a ``char(n)``, which is stored without trailing spaces; otherwise 0."""
+        return max(0, self.typmod - oids.HEADER) if self.oid == oids.BPCHAR else 0
+
     @staticmethod
     def of(name: str, oid: int, typmod: int = -1) -> ResultField:
         """Return a field with the size of its type."""

@@ -100,6 +100,10 @@ class Translated:
     """The entries on whose `options` it depends: the `mirrors`, and what its views read."""
     plugin_types: Mapping[str, str] = field(default_factory=dict)
     """By name, the signatures of the function plug-ins that it calls."""
+    names: tuple[str, ...] = ()
+    """Those of the `outputs`, which each result needs."""
+    is_padded: bool = False
+    """Whether an output has a `ResultField.padded_width`."""
     is_write: bool = field(init=False)
     """Whether the statement can change the store."""
     is_direct: bool = field(init=False)
@@ -147,6 +151,8 @@ class Translated:
             watched=self.watched,
             calls_source=self.calls_source,
             plugin_types=self.plugin_types,
+            names=self.names,
+            is_padded=self.is_padded,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -287,15 +293,14 @@ class Statement:
         if binder.has_effects and self.kind not in ("query", "explain"):
             raise unsupported("a function with a side effect in a write", "Call it in a query of its own.")
         absent = tuple(x for x, y in binder.used.items() if y is None and x.startswith(SCHEMA_ENTRY))
+        shown = [Value.of(TEXT, "QUERY PLAN")] if is_explain else outputs
+        fields = tuple(each.type.field(each.name, each.origin) for each in shown)
         translated = Translated(
             self.kind,
             self.tag,
             template.statement(),
             _oids(binder),
-            tuple(
-                x.type.field(x.name, x.origin)
-                for x in ([Value.of(TEXT, "QUERY PLAN")] if is_explain else outputs)
-            ),
+            fields,
             inputs.checks,
             template.specializer(),
             set(range(inputs.n_parameters + len(inputs.derived))) - set(template.keys),
@@ -314,6 +319,8 @@ class Statement:
             watched=watched,
             calls_source=binder.source.caveats.functions if binder.source else frozenset(),
             plugin_types=binder.plugin_types,
+            names=tuple(each.name for each in fields),
+            is_padded=any(each.padded_width for each in fields),
         )
         return translated, None if self.kind == "ddl" else template
 

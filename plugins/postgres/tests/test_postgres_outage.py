@@ -34,7 +34,7 @@ def test_outage_is_not_a_missing_object(fresh_server, monkeypatch):
         monkeypatch.context() as patch,
     ):
         connection.execute("CREATE TABLE flights (id int PRIMARY KEY)")
-        patch.setattr(CatalogRequests, "_has_current_catalog", lambda _: False)  # As with remote routers.
+        patch.setattr(CatalogRequests, "current_catalog", lambda _: None)  # As with remote routers.
         patch.setattr(ConfigRequests, "_fetch_config", lambda _, done, __: done.set_exception(outage))
         for statement in STATEMENTS:
             for is_prepared in (False, True):
