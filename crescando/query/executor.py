@@ -289,6 +289,14 @@ def _keep_plan(
         text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
 
 
+def kept_plan(source: Source, catalog: Catalog, dispatcher: Dispatcher) -> SqlPlan | None:
+    """Return the plan with which a statement has last run, if that was kept and suits a session."""
+    kept: _KeptPlan | None = source.planned if isinstance(source, Bound) else None
+    if kept is None or kept.catalog is not catalog or kept.cache is not dispatcher.statements:
+        return None
+    return kept.plan
+
+
 _Pending = dict[Waitable, "StatementRun | TransactionDispatcher"]
 """Unfinished statements, each with the object that cancels it."""
 
@@ -815,7 +823,7 @@ class Executor:
         if self._transaction is not None:
             self._transaction.rollback()
 
-    def _cached(self, key: Hashable) -> Any:
+    def cached(self, key: Hashable) -> Any:
         """Return an entry of the statement cache, if any, and make it the last to be evicted."""
         cache = self._dispatcher.statements
         if (entry := cache.get(key)) is not None:
@@ -826,7 +834,8 @@ class Executor:
             self._probation.note_use(key)
         return entry
 
-    def _cache(self, key: Hashable, entry: object) -> None:
+    def cache(self, key: Hashable, entry: object) -> None:
+        """Add an entry to the statement cache."""
         self._dispatcher.cache(key, entry)
         if (unused := self._probation.admit(key)) is not None:
             with self._home.lock:
@@ -834,7 +843,7 @@ class Executor:
 
     def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        plan: SqlPlan | None = self._cached(_key(text, is_exact)) if isinstance(text, Source) else None
+        plan: SqlPlan | None = self.cached(_key(text, is_exact)) if isinstance(text, Source) else None
         if (
             plan is None
             or (plan.catalog is not catalog and plan.catalog != catalog)
@@ -850,13 +859,13 @@ class Executor:
         if lifted is None:
             return None
         key = "lifted", _key(lifted[0], is_exact)
-        entry: _SharedEntry | None = self._cached(key)
+        entry: _SharedEntry | None = self.cached(key)
         if (
             entry is None
             or (entry.catalog is not catalog and entry.catalog != catalog)
             or (entry.functions and entry.functions.are_outdated())
         ):
-            self._cache(key, entry := _SharedEntry(catalog))
+            self.cache(key, entry := _SharedEntry(catalog))
             # The first statement runs as written, so one whose constants never change is parsed only once.
             # The translator makes that choice for its own statements.
             if not isinstance(text, Bound):
@@ -877,7 +886,7 @@ class Executor:
         plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
         plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text, is_exact)) in entry.recent.copy():
-            self._cache(own, plan)
+            self.cache(own, plan)
         entry.recent.append(hash(own))
         return plan
 
@@ -894,7 +903,7 @@ class Executor:
         is_report = _is_cut(plan)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
-            self._cache(_key(parsed.source or parsed.text, is_exact), plan)
+            self.cache(_key(parsed.source or parsed.text, is_exact), plan)
         return plan
 
     def _retrying(

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import count, groupby
 from typing import Any, NamedTuple, TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
@@ -28,11 +29,17 @@ from crescando.query.ddl.statements import view_of
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
-from crescando.query.execute.plans import PlanContext
+from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
-from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError, refuse_non_query
+from crescando.query.executor import (
+    CACHED_LENGTH_MAX,
+    Executor,
+    UnbatchableError,
+    kept_plan,
+    refuse_non_query,
+)
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
-from crescando.query.postgres.handles import Submitted, TranslatedHandle
+from crescando.query.postgres.handles import Submitted, TranslatedHandle, driven
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
@@ -42,6 +49,7 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.parser.reuse import REUSE
+from crescando.sql.postgres import inputs
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
@@ -84,6 +92,24 @@ class _Bound(NamedTuple):
     translated: Translated
     source: Source
     values: Any
+
+
+class _Repeated(Struct):
+    """The entry of the statement cache for a text with the types of its parameters.
+
+    It holds for one `catalog`, and for the settings of one session's `clock`. If it `takes_values`, the plan
+    runs with the caller's parameters as they are.
+    """
+
+    translated: Translated
+    plan: SqlPlan
+    catalog: Catalog
+    clock: Clock
+    takes_values: bool
+
+
+def _values_for(translated: Translated, parameters: Parameters) -> Any:
+    return translated.bind(parameters.read_as(translated.parameter_oids))
 
 
 class _Dialect:
@@ -171,10 +197,44 @@ class PostgresExecutor:
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
+        parameters = Parameters.of(params)
+        if planned_for is None and (started := self._submit_again(text, parameters)) is not None:
+            return started
         clock = self._clock(text)
-        return clock.run(
-            self._submit, Submitted(executor.dispatcher, text, Parameters.of(params), planned_for, clock)
-        )
+        return clock.run(self._submit, Submitted(executor.dispatcher, text, parameters, planned_for, clock))
+
+    def _submit_again(self, text: str, parameters: Parameters) -> Any:
+        """Start a statement with the plan of its latest execution; return None if that does not hold."""
+        executor, dispatcher = self._executor, self._executor.dispatcher
+        known: _Repeated | None = executor.cached((_Repeated, text, parameters.oids))
+        if known is None or dispatcher.home is not dispatcher or not executor.is_idle:
+            return None
+        if known.catalog is not dispatcher.catalog() or known.clock is not self._dialect.clocks.of(
+            dispatcher
+        ):
+            return None
+        translated, values, clock = known.translated, parameters.values, known.clock.started()
+        try:
+            if not known.takes_values:
+                values = tuple(clock.run(_values_for, translated, parameters))
+            started = clock.run(known.plan.submit_atomic, dispatcher, values)
+        except StatementError:
+            return None  # The long way checks the catalog, and quotes the statement.
+        statement = Submitted(dispatcher, text, parameters, None, clock)
+        return None if started is None else self._follow(statement, translated, started)
+
+    def _remember(self, statement: Submitted, translated: Translated, catalog: Catalog) -> None:
+        """Keep the plan of a statement that has just been sent, if it suits all values of its parameters."""
+        source, oids = translated.source, statement.parameters.oids
+        if not oids or translated.specialized or translated.unused or translated.plugin_types:
+            return
+        if (plan := kept_plan(source, catalog, statement.dispatcher)) is not None and plan.is_immediate:
+            pairs = zip(oids, translated.parameter_oids, strict=True)
+            takes_values = translated.is_direct and all(given or oid in inputs.PLAIN for given, oid in pairs)
+            clock = self._dialect.clocks.of(statement.dispatcher)
+            if (clock.zone, clock.path) == (statement.clock.zone, statement.clock.path):
+                known = _Repeated(translated, plan, catalog, clock, takes_values)
+                self._executor.cache((_Repeated, statement.text, oids), known)
 
     def _submit(self, statement: Submitted) -> Any:
         executor, dispatcher = self._executor, statement.dispatcher
@@ -182,9 +242,10 @@ class PostgresExecutor:
             return self._enqueue(statement)
         if executor.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
             try:
-                translated, source, values = self._bind(statement, dispatcher.catalog())
+                translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
                 started = executor.submit(source, values, translated.used, or_enqueue=False)
                 if started is not None:
+                    self._remember(statement, translated, catalog)
                     return self._follow(statement, translated, started)
             except StatementError:
                 pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
@@ -217,7 +278,7 @@ class PostgresExecutor:
         if not isinstance(started, _Handle):
             return presented(started, translated)
         handle = TranslatedHandle(statement.dispatcher, started, translated, statement, self._enqueue)
-        return handle.driven() if translated.is_write else handle
+        return driven(handle) if translated.is_write else handle
 
     def describe(self, text: str, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""

@@ -1,4 +1,4 @@
-"""The handle of a translated statement, which is translated again if its tables change in flight."""
+"""The handles of translated statements, which are translated again if their tables change in flight."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future
 from crescando.errors import PostgresError, PredicateError, TableChangedError
 from crescando.query.execute.query_handle import QueryHandle
@@ -43,18 +44,9 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
     _restarted: StatementHandle | None = None
     _is_cancelled: bool = False
 
-    def driven(self) -> StatementHandle:
-        """Return a handle that proceeds without a waiter, as a write must."""
-        done: Future[Any] = Future()
-        done.set_running_or_notify_cancel()
-        self._dispatcher.unread.watch(done)
-        _drive(self._steps(), done)
-        run = StatementRun(self._dispatcher, 0.0)
-        run.track(self)
-        return StatementHandle(run, done)
-
     def result(self, timeout_s: float | None = None) -> Any:
         self._dispatcher.check_process()
+        refuse_reentry()
         answer = self._peek() if timeout_s is None else PENDING
         return _Handle.result(self, timeout_s) if answer is PENDING else answer
 
@@ -99,6 +91,80 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
 
     def _name(self) -> str:
         return "the statement"
+
+
+class SentWrite(_Handle[Any], Struct, eq=False):
+    """A write of one operation. It needs the costly `driven` handle only if that operation fails."""
+
+    _dispatcher: Dispatcher
+    _write: TranslatedHandle
+    _sent: Promise[Any]
+    _driven: StatementHandle | None = None
+
+    def _on_done(self, sent: Promise[Any]) -> None:
+        if sent.exception() is not None:
+            _start_driving(self._write, self._after_failure())
+
+    def _after_failure(self) -> StatementHandle:
+        with self._dispatcher.lock:  # A waiter can arrive before `_on_done`.
+            self._driven = self._driven or _undriven(self._write)
+            return self._driven
+
+    def _current(self) -> TranslatedHandle | StatementHandle:
+        return self._after_failure() if self._sent.done() and self._sent.exception() else self._write
+
+    def result(self, timeout_s: float | None = None) -> Any:
+        self._dispatcher.check_process()
+        refuse_reentry()
+        result = self._peek() if timeout_s is None else PENDING
+        return _Handle.result(self, timeout_s) if result is PENDING else result
+
+    def _first_attempt(self) -> Promise[Any]:
+        return self._sent
+
+    def _peek(self) -> Any:
+        result = self._write._started._peek()
+        return result if result is PENDING else presented(result, self._write._translated)
+
+    def _steps(self) -> Steps[Any]:
+        yield self._sent
+        return (yield from self._current()._steps())
+
+    def done(self) -> bool:
+        return self._sent.done() and self._current().done()
+
+    def cancel(self) -> None:
+        """Cancel the write, unless it has been sent."""
+        self._current().cancel()
+
+    def _abandon(self) -> None:
+        self._current()._abandon()
+
+    def _name(self) -> str:
+        return "the statement"
+
+
+def driven(write: TranslatedHandle) -> SentWrite | StatementHandle:
+    """Return a handle that proceeds without a waiter, as a write must."""
+    if isinstance(write._started, WriteHandle) and (sent := write._started._first_attempt()) is not None:
+        sending = SentWrite(write._dispatcher, write, sent)
+        sent.add_done_callback(sending._on_done)
+        return sending
+    _start_driving(write, handle := _undriven(write))
+    return handle
+
+
+def _undriven(write: TranslatedHandle) -> StatementHandle:
+    done: Future[Any] = Future()
+    done.set_running_or_notify_cancel()
+    run = StatementRun(write._dispatcher, 0.0)
+    run.track(write)
+    return StatementHandle(run, done)
+
+
+def _start_driving(write: TranslatedHandle, handle: StatementHandle) -> None:
+    write._dispatcher.unread.watch(handle._future)
+    _drive(write._steps(), handle._future)
 
 
 def _drive(steps: Steps[Any], done: Future[Any], _: object = None) -> None:

@@ -102,11 +102,11 @@ def _scalar(value: Any) -> tuple[int, Any]:
 
 def _integer_type(value: int) -> int:
     """Return the OID of the smallest integer type that holds a value, or 0."""
-    for oid in _INTEGERS:
-        low, high = oids.INTEGER_RANGES[oid]
-        if low <= value <= high:
-            return oid
-    return 0
+    if -(1 << 15) <= value < 1 << 15:
+        return oids.INT2
+    if -(1 << 31) <= value < 1 << 31:
+        return oids.INT4
+    return oids.INT8 if -(1 << 63) <= value < 1 << 63 else 0
 
 
 def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:

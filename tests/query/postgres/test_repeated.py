@@ -1,0 +1,62 @@
+"""A pipelined statement that repeats skips its translation, and still follows every change around it."""
+
+import datetime as dt
+
+import pytest
+
+import crescando
+from crescando.errors import RowsRejectedError
+from crescando.sql.postgres.translator import PostgresTranslator
+
+READ, INSERT = "SELECT * FROM t WHERE id = $1", "INSERT INTO t (id, at) VALUES ($1, $2)"
+
+
+@pytest.fixture(params=[1, 3])
+def store(request):
+    with crescando.open(storages=request.param, replication=1, dialect="postgres") as opened:
+        opened.sql("CREATE TABLE t (id int PRIMARY KEY, at timestamptz)")
+        for key in range(3):
+            opened.sql_nowait(INSERT, (key, "2024-01-01 00:00")).result()
+            opened.sql_nowait(READ, (key,)).result()
+        yield opened
+
+
+def read(store, key):
+    return store.sql_nowait(READ, (key,)).result().rows()
+
+
+def at(hour):
+    return dt.datetime(2024, 1, 1, hour, tzinfo=dt.UTC)
+
+
+def test_it_is_not_translated_again(store, monkeypatch):
+    monkeypatch.delattr(PostgresTranslator, "translate")
+    assert store.sql_nowait(INSERT, (7, "2024-01-01 05:00")).result().affected == 1
+    assert read(store, 7) == [(7, at(5))]
+    with pytest.raises(RowsRejectedError):
+        store.sql_nowait(INSERT, (7, None)).result()
+
+
+def test_it_follows_the_time_zone_and_the_search_path(store):
+    store.sql("SET TIME ZONE 'America/New_York'")
+    store.sql_nowait(INSERT, (7, "2024-01-01 00:00")).result()
+    assert read(store, 7) == [(7, at(5))]
+    store.sql("CREATE TEMPORARY TABLE t (id int)")
+    assert read(store, 7) == []
+
+
+def test_it_takes_part_in_a_transaction(store):
+    store.sql("BEGIN")
+    store.sql_nowait(INSERT, (7, None)).result()
+    assert read(store, 7) == [(7, None)]
+    store.sql("ROLLBACK")
+    assert read(store, 7) == []
+
+
+def test_an_unread_write_follows_the_ddl_of_another_session(store):
+    with store.session("other") as other:
+        other.sql("ALTER TABLE t ADD n int DEFAULT 4")
+    handles = [store.sql_nowait(INSERT, (key, None)) for key in range(10, 20)]
+    assert handles[-1].result().affected == 1
+    assert store.sql("SELECT sum(n) FROM t WHERE id >= 10").rows() == [(40,)]
+    assert read(store, 10) == [(10, None, 4)]
