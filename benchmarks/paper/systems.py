@@ -191,4 +191,5 @@ async def _threads(database: duckdb.DuckDBPyConnection, n_clients: int) -> Async
         yield partial(asyncio.get_running_loop().run_in_executor, threads, execute)
 
 
-SYSTEMS = {"crescando": crescando_cluster, "PostgreSQL": postgres_cluster, "DuckDB": duckdb_file}
+SYSTEMS = {"crescando": crescando_cluster, "DuckDB": duckdb_file, "PostgreSQL": postgres_cluster}
+"""PostgreSQL is last, since a virtual machine's speed can change during its many minutes of scans."""
