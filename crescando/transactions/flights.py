@@ -68,6 +68,7 @@ class StatementFlight:
     __slots__ = ("_dispatcher", "_index", "_statement")
 
     number = 0
+    is_in_transaction = True
     _value = None
 
     def __init__(self, dispatcher: Queue, statement: QueuedStatement, index: int) -> None:

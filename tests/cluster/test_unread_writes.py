@@ -14,6 +14,7 @@ import crescando
 from crescando import errors
 from crescando.engine.scan.engine import ScanEngine
 from crescando.session import store as store_module
+from crescando.transactions.dispatcher import TransactionDispatcher
 
 ROW = {"id": "secret", "n": 1}
 
@@ -320,3 +321,14 @@ def test_exit_status_of_a_program_that_does_not_close(tmp_path, ending, status):
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stdout, path.read_text()) == (status, "printed\n", "buffered"), done.stderr
     assert ("never read" in done.stderr) == bool(status)
+
+
+def test_an_interrupted_write_of_a_transaction_is_no_error_of_its_session(store, monkeypatch, caplog):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(TransactionDispatcher, "track", interrupt)
+    with pytest.raises(KeyboardInterrupt), store.begin() as transaction:
+        transaction.table("t").insert(ROW)
+    store.close()
+    assert not logged(caplog)

@@ -152,9 +152,11 @@ class UnreadWrites:
                 self._report(write)
 
     def _report(self, write: UnreadWrite) -> None:
-        if (error := _failure(write)) is None:
-            return
         schema, operations = write
+        flight = getattr(operations[0], "flight", operations[0])
+        # A commit raises the errors of its own writes. One arrives here only after an interrupt.
+        if getattr(flight, "is_in_transaction", False) or (error := _failure(write)) is None:
+            return
         _log.warning(
             "a write to table %r failed and its result was never read: %s; "
             "call result() on the write's handle, or await it, to handle the error",
@@ -162,7 +164,7 @@ class UnreadWrites:
             _described(error, len(operations)),
         )
         # An application that has cancelled a write does not rely on it.
-        if not getattr(getattr(operations[0], "flight", operations[0]), "is_withdrawn", False):
+        if not getattr(flight, "is_withdrawn", False):
             self._keep(reported_number(operations[0]), error)
 
     def _report_statement(self, statement: Statement) -> None:

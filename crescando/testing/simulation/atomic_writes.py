@@ -80,7 +80,8 @@ class _Pipeliner:
         attempt = Attempt(f"{form} {len(self._history.attempts)} of {self._connection.core.me}")
         attempt.applied, attempt.is_atomic, self._sent = "unknown", True, []
         self._history.attempts.append((attempt, self._connection, self._sent))
-        table, handle = TABLES[rng.random() < 0.15], None
+        table = TABLES[rng.random() < 0.15]
+        handle: Awaitable[Any]
         if form == "read":
             statements = [self._statement("select", table)]
             handle = session.table(table).select_nowait(where=_where(statements[0]))
