@@ -146,7 +146,8 @@ def compare(store, seed, n_statements):
     return causes
 
 
-@pytest.fixture(params=["speculative", "guarded"])
+# A write that storage prepares on a branch is always guarded.
+@pytest.fixture(params=[pytest.param("speculative", marks=pytest.mark.real_thresholds), "guarded"])
 def form(request):
     if request.param == "guarded":
         request.getfixturevalue("guards")
