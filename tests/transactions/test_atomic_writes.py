@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.errors import ConstraintError, RowsRejectedError
+from crescando.errors import ConstraintError, OperationError, RowsRejectedError
 
 INT_MAX = 2**31 - 1
 
@@ -85,6 +85,21 @@ def test_a_read_does_not_overtake_a_write_that_a_schema_change_has_outdated(stor
         store.sql("ALTER TABLE t ADD CHECK (b > 0)")
         written, found = other.submit_many([update.bind((0,)), read.bind((3,))])
         assert (written.result().affected, found.result().rows()) == (20, [(4,)])
+
+
+@pytest.mark.parametrize(
+    ("value", "sqlstate"),
+    [
+        ("(SELECT id FROM t)", "21000"),
+        ("CASE WHEN ln(-a) > 0 THEN 1 END", "2201E"),
+        ("nullif(a, a)", "23502"),
+    ],
+)
+def test_a_not_null_column_does_not_hide_the_error_of_its_value(store, value, sqlstate):
+    create(store, "(id bigint PRIMARY KEY, a int NOT NULL)").insert(numbered(40)).result()
+    with store.subsession(dialect="postgres") as session, pytest.raises(OperationError) as raised:
+        session.sql(f"UPDATE t SET a = {value}")
+    assert raised.value.sqlstate == sqlstate
 
 
 def test_a_violated_check_names_its_constraint_and_values(store):

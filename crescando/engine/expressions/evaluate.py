@@ -589,5 +589,8 @@ def satisfied(terms: tuple[Term, ...], frame: RowFrame) -> tuple[Mask, Errors | 
 
 
 def null_error(value: Value) -> Errors | None:
-    """Return an error for each NULL row, for a column that is not nullable."""
-    return None if value.valid is None else errors_where(~value.valid, Cause.NULL_VALUE)
+    """Return an error for each NULL row that has none yet, for a column that is not nullable."""
+    if value.valid is None:
+        return None
+    is_null = ~value.valid if value.error is None else ~value.valid & (value.error == 0)
+    return errors_where(is_null, Cause.NULL_VALUE)

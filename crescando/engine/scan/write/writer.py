@@ -129,7 +129,6 @@ def fit_to_column(table: ScanTable, column_id: int, value: Value) -> Value:
     fitted = convert(value, column.type)
     fitted = with_errors(fitted, column.type, fitted.data, domain_errors(column.type, fitted.data))
     if not column.nullable:
-        # Expression errors have smaller cause codes, so this one never hides them.
         fitted.error = merge_errors(fitted.error, null_error(fitted))
     dictionary = table.dictionaries.get(column_id)
     return fitted if dictionary is None else recode(fitted, dictionary)
