@@ -52,9 +52,16 @@ def common(ranges: Sequence[KeyRange], scope: Sequence[KeyRange]) -> list[KeyRan
     ]
 
 
+def overlaps(ranges: Sequence[KeyRange], scope: Sequence[KeyRange]) -> bool:
+    """Return whether `ranges` and `scope` have a position in common."""
+    return any(a.low <= b.high and b.low <= a.high for a in ranges for b in scope)
+
+
 def covers(scope: Sequence[KeyRange], ranges: Sequence[KeyRange]) -> bool:
     """Return whether `ranges` lie entirely within `scope`."""
-    return not subtract(ranges, tuple(scope))
+    joined = merged(scope)
+    lows = [each.low for each in joined]
+    return all((at := bisect_right(lows, low)) and high <= joined[at - 1].high for low, high in ranges)
 
 
 def cut(ranges: Sequence[KeyRange], borders: Sequence[int]) -> Scope:

@@ -20,7 +20,8 @@ pytestmark = pytest.mark.differential
 COLUMNS = "g int NOT NULL, a int, b int NOT NULL, s varchar(12)"
 TABLES = {
     "plain": f"id int PRIMARY KEY, {COLUMNS}",
-    "checked": f"id int PRIMARY KEY, {COLUMNS}, CHECK (a > -40), CHECK (a < b + 1000000000)",
+    # Without the cast, only PostgreSQL would overflow, since the store's intermediate results have 64 bits.
+    "checked": f"id int PRIMARY KEY, {COLUMNS}, CHECK (a > -40), CHECK (a < b::bigint + 1000000000)",
     "keyless": f"id int, {COLUMNS}",
 }
 N_KEYS, N_GROUPS, N_BATCHES = 60, 5, 50

@@ -26,7 +26,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.common.scopes import common, covers, merged
+from crescando.common.scopes import common, covers, merged, overlaps
 from crescando.engine.base import Failed, Results
 from crescando.engine.statement.shape import (
     ATOMIC,
@@ -237,7 +237,7 @@ class Certifier:
             return
         owned, needed, writers, is_voted = layout[self._me][0], merged(ranges), frozenset[ProcessId](), False
         if is_divided:
-            writers = frozenset(process for process, (_, wanted) in layout.items() if common(wanted, needed))
+            writers = frozenset(x for x, (_, wanted) in layout.items() if overlaps(needed, wanted))
             is_voted = not all(covers(layout[process][0], needed) for process in writers)
             if self._me not in writers:
                 self._report_nothing(first, owned)

@@ -76,12 +76,13 @@ class WrittenRanges:
 
     def overlap(self, read: Footprint) -> bool:
         """Return whether any of some ranges may have changed."""
-        for table, (low, high) in read:
+        for table, (low, high) in read if self._points or self._ranges else ():
             points = self._points.get(table, ())
             if low in points if low == high else any(low <= each <= high for each in points):
                 return True
-            if any(table == other and low <= span.high and span.low <= high for other, span in self._ranges):
-                return True
+            for other, span in self._ranges:
+                if table == other and low <= span.high and span.low <= high:
+                    return True
         return False
 
 

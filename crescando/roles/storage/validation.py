@@ -135,10 +135,11 @@ class Validation:
         """Vote on the commit at which the cycle pauses, and on later ones that do not depend on it."""
         if self.ahead and isinstance(head := self.ahead[0], SpeculativeCommit) and not head.is_tried:
             self.run_vote = vote_on_run(self.ahead, engine)
-        independent, written_since = [], WrittenRanges()
-        for each in _upcoming(self.ahead):
-            is_due = each.is_voted and not each.has_voted and type(each) is PendingCommit
-            if is_due and not written_since.overlap(each.read):
+        upcoming, independent, written_since = list(_upcoming(self.ahead)), [], WrittenRanges()
+        while upcoming and not _is_due(upcoming[-1]):
+            upcoming.pop()
+        for each in upcoming:
+            if _is_due(each) and not written_since.overlap(each.read):
                 independent.append(each)
             if each.writes and not each.refusal:
                 written_since.add(each.written)
@@ -153,6 +154,11 @@ class Validation:
             self.votes.append(
                 CommitVote(commit.position, tuple((key_range, x) for (key_range,), x in digests.items()))
             )
+
+
+def _is_due(commit: PendingCommit) -> bool:
+    """Return whether a commit awaits this process's vote on its checks."""
+    return commit.is_voted and not commit.has_voted and type(commit) is PendingCommit
 
 
 def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingCommit, Digests]:
