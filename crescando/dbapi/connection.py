@@ -248,8 +248,7 @@ class Connection:
 
     def _run(self, sql: str, parameters: Params) -> Any:
         # Transaction control must not reach the session, where it would affect other connections.
-        sql, control = self._read(sql)
-        if control is None:
+        if (control := self._control(sql)) is None:
             return self._execute(sql, parameters)
         if control.verb == "commit":
             return self.commit()
@@ -269,15 +268,14 @@ class Connection:
             timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
         )
 
-    def _read(self, sql: str) -> tuple[str, Control | None]:
-        """Return a statement as its dialect takes it, and its parsed form if it controls a transaction."""
+    def _control(self, sql: str) -> Control | None:
+        """Return a parsed statement if it controls a transaction."""
         if self.dialect == NATIVE:
-            return sql, parse_control(sql)
-        from crescando.dbapi.placeholders import numbered
+            return parse_control(sql)
         from crescando.query.postgres.executor import command_of
 
         command = command_of(sql)
-        return (sql, command) if isinstance(command, Control) else (numbered(sql), None)
+        return command if isinstance(command, Control) else None
 
     def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
         executor = (target or self._target())._executors.of(self.dialect)
@@ -285,8 +283,7 @@ class Connection:
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        sql, control = self._read(sql)
-        if control:
+        if self._control(sql):
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
         target = self._target()
         try:

@@ -40,6 +40,7 @@ from crescando.query.executor import (
 )
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.handles import Submitted, TranslatedHandle, driven
+from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
@@ -122,11 +123,29 @@ class _Dialect:
     def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
         return self._translator.translate(text, self._visible.of(catalog), oids)
 
+    def translate_numbered(self, statement: Numbered, oids: Sequence[int], catalog: Catalog) -> Translated:
+        try:
+            return self.translate(statement.text, oids, catalog)
+        except PostgresError as error:
+            statement.locate(error)
+            raise
+
+    def translate_without_values(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
+        """Take ``?`` and ``:name`` for parameters only if the statement is invalid otherwise."""
+        try:
+            return self.translate(text, oids, catalog)
+        except PostgresError as error:
+            if error.sqlstate != "42601" or not (statement := numbered(text)).shifts:
+                raise
+        return self.translate_numbered(statement, oids, catalog)
+
     def bind(self, text: str, parameters: Parameters, catalog: Catalog) -> _Bound:
-        if (n := len(parameters.values)) and f"${n}" not in text:
-            message = f"the statement has no parameter ${n}; PostgreSQL's dialect uses $1, $2 and so on"
-            raise PostgresError("42P02", message)
-        translated = self.translate(text, parameters.oids, catalog)
+        if n_values := len(parameters.values):
+            statement = numbered(text)
+            statement.check_values(n_values, are_named=parameters.are_named)
+            translated = self.translate_numbered(statement, parameters.oids, catalog)
+        else:
+            translated = self.translate_without_values(text, (), catalog)
         if translated.kind == "other":
             raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql")
         values = parameters.read_as(translated.parameter_oids)
@@ -172,13 +191,13 @@ class PostgresExecutor:
             return self._executor.run(command, params, timeout_s)
         run = self._executor.new_run(timeout_s, is_atomic=True)
         run.may_stream, run.may_write = may_stream, may_write
-        perform = partial(self._perform, run, text, Parameters.of(params))
+        perform = partial(self._perform, run, text, Parameters.of(text, params))
         return self._clock(text).run(self._executor.blocking, run, partial(self._translating, run, perform))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
         command_of(text)
-        sets = list(map(Parameters.of, params_list))
+        sets = [Parameters.of(text, each) for each in params_list]
         return self._clock(text).run(
             self._executor.in_transaction,
             timeout_s,
@@ -197,7 +216,7 @@ class PostgresExecutor:
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        parameters = Parameters.of(params)
+        parameters = Parameters.of(text, params)
         if planned_for is None and (started := self._submit_again(text, parameters)) is not None:
             return started
         clock = self._clock(text)
@@ -206,7 +225,7 @@ class PostgresExecutor:
     def _submit_again(self, text: str, parameters: Parameters) -> Any:
         """Start a statement with the plan of its latest execution; return None if that does not hold."""
         executor, dispatcher = self._executor, self._executor.dispatcher
-        known: _Repeated | None = executor.cached((_Repeated, text, parameters.oids))
+        known: _Repeated | None = executor.cached((_Repeated, text, parameters.oids, parameters.are_named))
         if known is None or dispatcher.home is not dispatcher or not executor.is_idle:
             return None
         if known.catalog is not dispatcher.catalog() or known.clock is not self._dialect.clocks.of(
@@ -234,7 +253,7 @@ class PostgresExecutor:
             clock = self._dialect.clocks.of(statement.dispatcher)
             if (clock.zone, clock.path) == (statement.clock.zone, statement.clock.path):
                 known = _Repeated(translated, plan, catalog, clock, takes_values)
-                self._executor.cache((_Repeated, statement.text, oids), known)
+                self._executor.cache((_Repeated, statement.text, oids, statement.parameters.are_named), known)
 
     def _submit(self, statement: Submitted) -> Any:
         executor, dispatcher = self._executor, statement.dispatcher
@@ -287,15 +306,17 @@ class PostgresExecutor:
             return self._executor.describe(command, given)
         if command is not None:
             return Description((), ())
-        n_given = max(
-            (int(each.value[:9]) for each in scan(text, POSTGRES) if each.kind == "parameter"), default=0
-        )
-        known = given_types(range(n_given), given)
-        n_known = max(map(int, known), default=-1) + 1
+        statement = numbered(text)
+        numbers = (int(each.value[:9]) for each in scan(statement.text, POSTGRES) if each.kind == "parameter")
+        keys: Sequence[int | str] = statement.names or range(max(numbers, default=0))
+        known = {keys.index(key): kind for key, kind in given_types(keys, given).items()}
+        n_known = max(known, default=-1) + 1
         declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]
         with self._executor.dispatcher.on_cached_catalog():
             catalog = self._executor.catalog()
-            translated = self._clock(text).run(self._dialect.translate, text, declared, catalog)
+            translated = self._clock(text).run(
+                self._dialect.translate_without_values, text, declared, catalog
+            )
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         try:
             stored = self._executor.describe(translated.source, types)
@@ -348,7 +369,9 @@ class PostgresExecutor:
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
         bound = [self._dialect.bind(text, each, catalog) for each in sets]
-        translated = bound[0].translated if bound else self._dialect.translate(text, (), catalog)
+        translated = (
+            bound[0].translated if bound else self._dialect.translate_without_values(text, (), catalog)
+        )
         run.planned_for, run.text = translated.used, text
         # Values of other types can need another translation, and so another request.
         batches = [(each, [x.values for x in group]) for each, group in groupby(bound, lambda x: x.source)]

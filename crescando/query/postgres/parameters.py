@@ -1,12 +1,13 @@
-"""Gives Python values their PostgreSQL types, by the rules of psycopg."""
+"""Gives Python values their PostgreSQL types, as psycopg does, except that none is a ``smallint``."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from crescando.common.dates import dt
 from crescando.datatypes import BY_CLASS
@@ -16,12 +17,12 @@ from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
+from crescando.query.postgres.markers import numbered
 from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical, series_values
 from crescando.sql.postgres import inputs, oids
 from crescando.sql.postgres.fields import oid_of
 
-_INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
-_NUMBERS = (*_INTEGERS, oids.NUMERIC)
+_NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC)
 _OIDS = {bool: oids.BOOL, float: oids.FLOAT8, bytes: oids.BYTEA, dt.date: oids.DATE}
 
 
@@ -30,16 +31,18 @@ class Parameters(Struct, gc=False):
 
     oids: tuple[int, ...]
     values: tuple[Any, ...]
+    are_named: bool = False
 
     @classmethod
-    def of(cls, params: Params | None) -> Parameters:
-        """Type the values that a caller has passed."""
-        if params is None:
-            params = ()
+    def of(cls, text: str, params: Params | None) -> Parameters:
+        """Type the values that a caller has passed for a statement."""
+        values: Iterable[Any]
+        if type(params) is tuple or type(params) is list:
+            values = params
         elif isinstance(params, Mapping) and params:
-            message = "PostgreSQL's dialect has no named parameters; write $1, $2 and pass a sequence"
-            raise PostgresError("42P02", message)
-        values = params if type(params) in (tuple, list) else by_key(params).values()
+            return replace(cls.of(text, numbered(text).values_of(params)), are_named=True)
+        else:
+            values = () if params is None else by_key(params).values()
         kinds, typed = [], []
         for each in values:
             oid, value = _typed(each)
@@ -101,9 +104,7 @@ def _scalar(value: Any) -> tuple[int, Any]:
 
 
 def _integer_type(value: int) -> int:
-    """Return the OID of the smallest integer type that holds a value, or 0."""
-    if -(1 << 15) <= value < 1 << 15:
-        return oids.INT2
+    """Return the OID that the value would have as a literal, or 0 if it exceeds ``bigint``."""
     if -(1 << 31) <= value < 1 << 31:
         return oids.INT4
     return oids.INT8 if -(1 << 63) <= value < 1 << 63 else 0

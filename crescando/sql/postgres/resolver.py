@@ -24,6 +24,7 @@ from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
+from crescando.sql.postgres.any_case import WORDS, respelled
 from crescando.sql.search_path import TEMPORARY, Name, SearchPath
 
 
@@ -124,10 +125,26 @@ class Resolver:
 
     def relation(self, name: Name) -> TableSchema | None:
         """Return a table, a view or the entry of a sequence."""
-        found = self._find(name, "", SEQUENCE_ENTRY)
+        if (found := self._find(name, "", SEQUENCE_ENTRY)) is None and (local := self._respelled(name)):
+            name = name._replace(local=local)
+            found = self._find(name, "")
         if found and found.options and not self.is_meant("relation", name, found.namespace.schema):
             return None
         return found
+
+    def _respelled(self, name: Name) -> str:
+        """Return the first table or view on the path whose name differs only in case, if any."""
+        if WORDS.get() is None:
+            return ""
+        for namespace in self.searched(name):
+            own = (
+                x.local_name
+                for x in self.schemas.values()
+                if x.namespace == namespace and not marker_of(x.name)
+            )
+            if local := respelled(name.local, own, name.position):
+                return local
+        return ""
 
     def source_schemas(self, kind: NameKind, local: str) -> set[str]:
         """Return the schemas in which the sources have a name, if they have it in several."""

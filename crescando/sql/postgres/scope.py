@@ -18,6 +18,7 @@ from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import meanings, row_addresses
+from crescando.sql.postgres.any_case import respelled
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
@@ -150,8 +151,10 @@ class Scope:
         if node.db:
             names, position = Resolver({}), position_of(node)
             names.check_database(Name(name, node.db, node.text("catalog"), position))
+            schema = names.path.namespace(node.db).schema
             for scope in self.levels():
-                if alias := scope.relations.get((names.path.namespace(node.db).schema, name)):
+                own = [local for each, local in scope.relations if each == schema]
+                if alias := scope.relations.get((schema, name if name in own else respelled(name, own))):
                     if alias in scope.tables and self.owner(alias, position) is not scope:
                         raise unsupported(
                             f'a reference to a table that the alias "{alias}" hides', "Rename that."
@@ -168,6 +171,9 @@ class Scope:
                 raise PostgresError("42P09", f'table reference "{name}" is ambiguous', position=position)
             if found or name in scope.tables:
                 return found[0] if found else name
+        for scope in self.levels():
+            if stored := respelled(name, [*scope.tables, *(local for _, local in scope.relations)], position):
+                return self._alias(stored, position)
         return name
 
     def owner(self, alias: str, position: int) -> Scope:
@@ -195,10 +201,20 @@ class Scope:
                 return _column(node, value)
         if not alias and any(name in scope.tables for scope in self.levels()):
             return self.row(self._alias(name, position), position)
+        if stored := self.respelled_column(alias, name, position):
+            return self.column(alias, stored, position)
         if name == row_addresses.NAME and any(x.stored_aliases(alias) for x in self.levels()):
             raise row_addresses.refusal(position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
+
+    def respelled_column(self, alias: str, name: str, position: int) -> str:
+        """Return the name of the nearest column that differs from a reference only in case, if any."""
+        for scope in [self.owner(alias, position)] if alias else self.levels():
+            columns = scope.tables[alias] if alias else scope.columns
+            if stored := respelled(name, (each.name for each in columns), position):
+                return stored
+        return ""
 
     def stored_aliases(self, qualifier: str) -> list[str]:
         """Return the tables of this level to which a system column with an optional qualifier can belong."""

@@ -13,8 +13,10 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
 from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
+from crescando.sql.postgres.respelling import bound_in_any_case
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.system import SystemCatalog
+from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.variants import SplitStatement, Variant
 from crescando.sql.recent import RecentCache
 from crescando.sql.tree import Parsed
@@ -25,7 +27,7 @@ CACHED_LENGTH_MAX = 32_768
 VARIANTS_MAX = 32
 """The number of translations of one shape."""
 
-_INSERT = re.compile(r"\binsert\s+into\b", re.IGNORECASE)
+_INSERT = re.compile(r"\b(?:insert(?:\s+or\s+\w+)?|replace)\s+into\b", re.IGNORECASE)
 
 
 class PostgresTranslator:
@@ -86,12 +88,7 @@ class PostgresTranslator:
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = parsed or Statement(text)
-        try:
-            translated, template = statement.bound(schemas, oids, self._system)
-        except PostgresError as error:
-            if statement.kind in ("insert", "update", "merge") and concerns_value(error.sqlstate):
-                Diagnosis(text, schemas, oids, self._system).explain_literal(error)
-            raise
+        translated, template = bound_in_any_case(statement, schemas, partial(self._bound, schemas, oids))
         has_table = any(each and each.kind in ("table", "view") for each in translated.used.values())
         if not has_table and is_copying(schemas):  # It will get the collation of the arriving tables.
             return translated
@@ -110,6 +107,16 @@ class PostgresTranslator:
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             self._exact.put((text, context), translated)
         return translated
+
+    def _bound(
+        self, schemas: Mapping[str, TableSchema], oids: tuple[int, ...], statement: Statement
+    ) -> tuple[Translated, TreeTemplate | None]:
+        try:
+            return statement.bound(schemas, oids, self._system)
+        except PostgresError as error:
+            if statement.kind in ("insert", "update", "merge") and concerns_value(error.sqlstate):
+                Diagnosis(statement.text, schemas, oids, self._system).explain_literal(error)
+            raise
 
 
 def _sharing(
@@ -131,4 +138,5 @@ def _splits(text: str) -> list[SplitStatement]:
 
 def _parsed(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int]) -> Parsed:
     """Bind a statement as it is written, because the shared plan has failed or does not exist."""
-    return parsed_from(Statement(text).bound(schemas, oids)[0].source)
+    translated, _ = bound_in_any_case(Statement(text), schemas, lambda each: each.bound(schemas, oids))
+    return parsed_from(translated.source)

@@ -133,8 +133,6 @@ def test_the_dialect_is_inherited_and_can_be_overridden(store):
     [
         ("SELECT * FROM pg_class", (), "0A000", "only through the PostgreSQL server"),
         ("SELECT version()", (), "0A000", "only through the PostgreSQL server"),
-        ("SELECT ?", (1,), "42P02", r"uses \$1"),
-        ("SELECT :a", {"a": 1}, "42P02", "no named parameters"),
         ("SELECT $1, $2", (1,), "42P02", r"no value for parameter \$2"),
         ("SELECT $1", (1, 2), "42P02", r"no parameter \$2"),
         ("SELECT $1", ("\0",), "22021", "invalid byte sequence"),
