@@ -83,7 +83,7 @@ _LEVELS = {
     "or": Level.OR,
     "and": Level.AND,
     **dict.fromkeys(("is", "isnull", "notnull"), Level.IS),
-    **dict.fromkeys(("=", "<>", "!="), Level.EQUALITY),
+    **dict.fromkeys(("=", "==", "<>", "!="), Level.EQUALITY),
     **dict.fromkeys(("<", "<=", ">", ">="), Level.ORDERING),
     **dict.fromkeys(("between", "in", "like", "ilike", "similar"), Level.LIKE),
     "||": Level.OTHER,
@@ -101,7 +101,7 @@ CRESCANDO = Dialect(
         "offset on or order outer qualify returning select set tablesample then true union using values "
         "when where with"
     ),
-    {**_LEVELS, "==": Level.EQUALITY, **dict.fromkeys(("glob", "regexp"), Level.LIKE)},
+    {**_LEVELS, **dict.fromkeys(("glob", "regexp"), Level.LIKE)},
     frozenset(),
     nesting_max=32,
     tokens_max=100_000,

@@ -168,6 +168,7 @@ def _call(node: Node) -> str:
             for each, words in (("within", "WITHIN GROUP"), ("filter", "FILTER"))
             if args.get(each)
         ),
+        node.text("nulls").upper(),
         _optional(node, "over", "OVER"),
     )
 

@@ -102,7 +102,7 @@ class CallParser(SqlJson, ABC):
             self._null_treatment(node)
 
     def _null_treatment(self, node: Node) -> None:
-        if not self.is_postgres and (phrase := self.accept(*_NULL_TREATMENTS)):
+        if phrase := self.accept(*_NULL_TREATMENTS):
             node.args["nulls"] = phrase
 
     def _clauses(self, node: Node) -> None:

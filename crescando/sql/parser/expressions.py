@@ -86,7 +86,7 @@ class ExpressionParser(Cursor, ABC):
             )
             return Level.ANY if is_alias else level
         if key == "not":
-            if self.key(1) == "null" and not self.is_postgres:
+            if self.key(1) == "null":
                 return Level.IS
             return Level.LIKE if levels.get(self.key(1)) == Level.LIKE else Level.ANY
         if self.is_postgres and key:
@@ -265,6 +265,9 @@ class ExpressionParser(Cursor, ABC):
             return Node("operator", start, "!~" if is_negated else "~", this=left, expression=pattern)
         self.refuse("similar to", "between symmetric", "glob", "regexp")
         start, word = self.peek().start, self.expect("between", "in", "like", "ilike")
+        if word == "in" and self.is_postgres and self.peek().kind == "parameter":
+            key, quantifier = ("neq", "all") if is_negated else ("eq", "any")
+            return Node(key, start, this=left, expression=Node(quantifier, this=self._value()))
         if word == "in":
             node = Node("in", start, this=left, **self._list())
         elif word == "between":
@@ -336,7 +339,7 @@ class ExpressionParser(Cursor, ABC):
             parameter: ParameterMarker = self.values[start]
             return Node("placeholder", start, parameter.key)
         if self.is_postgres:  # The type of a literal depends on its use.
-            node = Node(kind, start, token.value)
+            node = Node("hexadecimal" if token.text[0] in "xX" else kind, start, token.value)
             return Node("cast", this=node, to=Node("type", this="bpchar")) if token.text[0] in "nN" else node
         if kind != "number":
             return Node("literal", start, self.values[start] if kind == "typed" else self.content(token))
@@ -371,10 +374,10 @@ class ExpressionParser(Cursor, ABC):
         if key == "exists" and after == "(" and self.dialect.has_queries:
             self.at += 1
             return Node("exists", start, this=self.enclosed(self.query))
+        if key == "interval" and (interval := self._interval(start)):
+            return interval
         if self.is_postgres:
             return self._postgres_keyword(key, after, start)
-        if key == "interval":
-            return self._interval(start)
         if (key, after) == ("try_cast", "(") or (key == "top" and self.peek(1).kind == "number"):
             raise self.unsupported(key.upper())
         return None
@@ -433,11 +436,19 @@ class ExpressionParser(Cursor, ABC):
         has_unit = is_operand and self.key(1).removesuffix("s") in INTERVAL_UNITS
         has_unit &= self.key() not in ("ilike", "escape", "for")
         is_string = self.at == at + 1 and self.peek().kind == "string"
+        if self.is_postgres:
+            # A string has PostgreSQL's own syntax, and "interval - 1 week" is a difference with an alias.
+            is_alias = self.keys[at + 1] in ("-", "+") and self.key(1) not in _INTERVAL_FIELDS
+            has_unit &= not (is_string or is_alias or self.key() in ("between", "value"))
+            is_string = False
         self.at = at
         if not (has_unit or is_string) or self.key(1) == ")":
             return None
         self.at += 1
         arguments = [self._prefix()]
+        if self.is_postgres:
+            unit = self.take().value.removesuffix("s")
+            return Node("function", start, this=f"interval {unit}", expressions=arguments)
         if has_unit:
             arguments.append(Node("literal", self.peek().start, self.take().text))
         return Node("function", start, this="interval", expressions=arguments)
@@ -463,29 +474,5 @@ class ExpressionParser(Cursor, ABC):
         return int(digits)
 
     def type_name(self) -> Node:
-        """Read a type: as its `DataType` in the store's dialect, and otherwise as it is written."""
-        start = self.peek().start
-        if not self.is_postgres:
-            return Node("type", start, read_type(self))
-        start, is_quoted, word = self.peek().start, self.peek().kind == "quoted", self.identifier().this
-        if word == "double" and not is_quoted:
-            self.expect("precision")
-        elif word in ("character", "char", "nchar", "bpchar") and self.accept("varying"):
-            word = "varchar"
-        sizes = self.enclosed(lambda: self.listed(self.integer)) if self.key() == "(" else []
-        if (
-            word in ("timestamp", "time")
-            and self.accept("with time zone", "without time zone")[:5] == "with "
-        ):
-            word += "tz"
-        fields = self._interval_fields() if word == "interval" else ""
-        is_array = bool(self.accept("array"))
-        if self.accept("["):
-            is_array = True
-            if self.key() != "]":
-                self.integer()  # PostgreSQL ignores the size too.
-            self.expect("]")
-            if self.key() == "[":
-                raise self.unsupported("an array of several dimensions")
-        facts = {"quoted": is_quoted, "is_array": is_array, "is_sized": bool(sizes), "fields": fields}
-        return Node("type", start, tuple(sizes), this=word, **facts)
+        """Read a type as its `DataType`."""
+        return Node("type", self.peek().start, read_type(self))

@@ -22,6 +22,7 @@ from crescando.sql.postgres import (
     overloads,
     rules,
     sequences,
+    supplements,
     values,
     variadic,
 )
@@ -47,7 +48,7 @@ from crescando.sql.postgres.types import (
     type_of,
 )
 from crescando.sql.postgres.values import Value, converted, required, scalar
-from crescando.sql.tree import Node, binary, function, literal
+from crescando.sql.tree import BUILT_IN, Node, binary, function, literal
 
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""
@@ -79,12 +80,14 @@ class CallBinder(SourceCalls, ABC):
             _check_plain(node.copy(is_variadic=False))
             value = variadic.called(name, self.listed(node.expressions))
             return replace(value, name=name, is_name_weak=False)
-        if name == "statement_timestamp" and not node.expressions:
-            return replace(datetimes.statement_time(self.inputs), name=name)
+        if not node.expressions and (time := datetimes.later_clock(name, self.inputs)):
+            return replace(time, name=name)
+        if conditional := _conditional(node):
+            return replace(self._bound(conditional), name=name, is_name_weak=False)
         if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
             _check_plain(node)
             return sequences.bind_call(self, node)
-        if not functions.is_known(name):
+        if not (functions.is_known(name) or supplements.is_known(name)):
             if self.system and name in self.system.functions:
                 return self._of_system(name, self.system.functions[name], node)
             if known := next((y for x, y in self.scope.joined_sets if x.equals(node)), None):
@@ -205,9 +208,14 @@ class CallBinder(SourceCalls, ABC):
             arguments = [self._counted_row(arguments[0], is_distinct="distinct" in args)]
         if "within" in args and name in ("rank", "dense_rank", "percent_rank", "cume_dist"):
             raise unsupported(f"{name} with WITHIN GROUP", "Count the preceding rows with FILTER.")
-        if ("within" in args) != (name in SIGNATURES and SIGNATURES[name].is_ordered_set):
+        is_ordered_set = name in SIGNATURES and SIGNATURES[name].is_ordered_set
+        if ("within" in args) != is_ordered_set and not (name == "mode" and len(nodes) == 1):
             problem = "cannot have" if "within" in args else "requires"
             raise PostgresError("42809", f"{name} {problem} WITHIN GROUP")
+        if "nulls" in args:
+            if name not in SIGNATURES or SIGNATURES[name].method not in ("neighbor", "frame row"):
+                raise PostgresError("42809", f"{name} cannot have {args['nulls'].upper()}")
+            clauses["nulls"] = args["nulls"]
         if "within" in args:
             return self._ordered_set(name, arguments, node, clauses)
         if over := args.get("over"):
@@ -376,6 +384,18 @@ class CallBinder(SourceCalls, ABC):
                 offset = converted(offset, NUMERIC)
         offset = converted(offset, INT8) if offset.type == UNKNOWN else scalar(offset)
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
+
+
+def _conditional(call: Node) -> Node | None:
+    """Return the expression for which a call of ``if`` or ``ifnull`` stands."""
+    match call.this, call.expressions:
+        case "if", [test, chosen, other]:
+            _check_plain(call)
+            return Node("case", call.start, ifs=[Node("if", this=test, true=chosen)], default=other)
+        case "ifnull", [_, _] as operands:
+            _check_plain(call)
+            return Node("function", call.start, BUILT_IN, this="coalesce", expressions=operands)
+    return None
 
 
 def _sorted_fields(arguments: Sequence[Value]) -> list[Value]:

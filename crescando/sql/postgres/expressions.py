@@ -20,6 +20,7 @@ from crescando.sql.postgres import (
     branches,
     locales,
     long_lists,
+    loose_constants,
     meanings,
     operators,
     overloads,
@@ -39,7 +40,18 @@ from crescando.sql.postgres.source_checks import SourceChecks
 from crescando.sql.postgres.source_domains import array_of, common_domain
 from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.system import SystemCatalog
-from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, NUMERIC, RECORD, TEXT, UNKNOWN
+from crescando.sql.postgres.types import (
+    BOOL,
+    BPCHAR,
+    BY_OID,
+    INT2,
+    INT4,
+    INT8,
+    NUMERIC,
+    RECORD,
+    TEXT,
+    UNKNOWN,
+)
 from crescando.sql.postgres.user_types import cast_to_defined, declared_parameters
 from crescando.sql.postgres.values import NULL, Inputs, LiteralSlot, Value, converted, required, scalar
 from crescando.sql.search_path import Name
@@ -221,6 +233,8 @@ class ScalarBinder(ABC):
             case "string":
                 self.size += node.value.count(",")  # An array literal can become a list of its elements.
                 return values.string(LiteralSlot(self.inputs, node.value, node.start))
+            case "hexadecimal":
+                return loose_constants.hexadecimal(node.value)
             case "placeholder":
                 return self._parameter(node.value)
             case "null":
@@ -327,7 +341,7 @@ class ScalarBinder(ABC):
         return values.parameter(self.inputs, index, self.inputs.parameters.setdefault(index, UNKNOWN))
 
     def _binary(self, node: Node) -> Value:
-        symbol = "<>" if node.key == "neq" else node.value or BINARY[node.key]
+        symbol = BINARY.get(node.key) or node.value
         left, other = self.expression(node.this), node.expression
         if other.key in ("any", "all"):
             if other.this.key == "subquery" and symbol in COMPARISON_SYMBOLS:
@@ -489,6 +503,8 @@ class ScalarBinder(ABC):
             value = overloads.bound("interval fields", (value, Value(literal(fields), TEXT))) or value
         is_weak = value.is_name_weak or not value.name
         name = kind.name if is_weak else value.name
+        if value.type == BOOL and kind in (INT2, INT8):  # PostgreSQL has this cast only for integer.
+            value = converted(value, INT4)
         convert = arrays.explicitly if kind.is_array else values.explicitly
         meaning = meanings.typed(value.meaning)
         return replace(convert(value, kind), name=name, is_name_weak=is_weak, literal=None, meaning=meaning)

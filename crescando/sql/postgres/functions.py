@@ -1,4 +1,4 @@
-"""PostgreSQL's functions, aggregates and window functions. Any that is not here is refused."""
+"""PostgreSQL's functions, aggregates and window functions. `supplements` has those that it lacks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,15 @@ from msgspec.structs import replace
 
 from crescando.engine.functions import OVERLOADS
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import families, meanings, numerics, operators, overloads, rules  # noqa: F401
+from crescando.sql.postgres import (
+    families,  # noqa: F401
+    meanings,
+    numerics,
+    operators,
+    overloads,
+    rules,
+    supplements,
+)
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
     FLOAT4,
@@ -69,6 +77,7 @@ def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
         rules.CALLS.apply(own, own, arguments, call)
         or _SPECIAL.get(own, _plain)(own, arguments, call)
         or overloads.overloaded(own, arguments)
+        or supplements.bound(own, arguments, call)
     )
     if value is None:
         raise overloads.missing(name, arguments)
@@ -117,8 +126,7 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
 
 
 def _rounded(name: str, x: Value, places: Value) -> Value | None:
-    # A view of version 0.2.0 has floats for means and quotients, so a float column may stand for a numeric.
-    if x.type == UNKNOWN or x.type.is_integer or (x.type == FLOAT8 and any(x.origin)):
+    if x.type == UNKNOWN or x.type.is_integer:
         x = converted(x, NUMERIC)
     places = converted(places, INT4) if places.type == UNKNOWN else places
     if x.type.name != "numeric" or not places.type.is_integer:

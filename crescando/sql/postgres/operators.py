@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import meanings, numerics, rows, rules
+from crescando.sql.postgres import loose_constants, meanings, numerics, rows, rules
 from crescando.sql.postgres.bound_values import Meaning
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
@@ -38,6 +38,9 @@ from crescando.sql.postgres.values import (
 )
 from crescando.sql.tree import Node, binary, connected, function, literal
 
+_CONCATENATED = frozenset({"number", "bool", "time"})
+"""The categories that ``||`` converts to text even without a string operand, unlike in PostgreSQL."""
+
 
 def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
     return PostgresError("42883", f"operator does not exist: {a.type} {symbol} {b.type}", hint="Add a cast.")
@@ -56,6 +59,7 @@ def ignores_spaces(values: Sequence[Value]) -> bool:
 
 def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     """Convert the first value and those that it is compared with."""
+    values = loose_constants.adapted_operands(values)
     first = next((each for each in values if each.type != UNKNOWN), None)
     for each in values:
         if (
@@ -182,8 +186,6 @@ def between(value: Value, low: Value, high: Value) -> Node:
     """Bind BETWEEN, whose comparisons are typed separately."""
     if value.type == RECORD:
         return connected("and", (compared(value, ">=", low).node, compared(value, "<=", high).node))
-    if value.type.is_integer:  # Release 0.3.0 accepted an untyped fraction together with a numeric bound.
-        low, high = comparable((value, low, high), ">=")[1:]
     (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
     if x.equals(y):
         return Node("between", this=x, low=a, high=b)
@@ -273,9 +275,12 @@ def other(a: Value, symbol: str, b: Value) -> Value:
 
 
 def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
+    if BYTEA in (a.type, b.type):
+        a, b = loose_constants.adapted_operands((a, b))
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
-    if "array" in kinds or (not kinds & {"string", "unknown"} and kinds != {"bytea"}):
+    is_printable = kinds & {"string", "unknown"} or kinds <= _CONCATENATED
+    if "array" in kinds or not (is_printable or kinds == {"bytea"}):
         raise _missing(a, "||", b)
     left = converted(a, kind)
     if kind == BYTEA:
@@ -293,15 +298,16 @@ def negated(value: Value) -> Value:
 
 
 def arithmetic(a: Value, symbol: str, b: Value) -> Value:
-    """Bind ``+``, ``-``, ``*``, ``/`` and ``%`` on integers and numerics."""
+    """Bind ``+``, ``-``, ``*``, ``/`` and ``%`` on integers and numerics, and ``%`` on floats."""
     kinds = {a.type.category, b.type.category}
     if kinds == {"unknown"}:
         raise PostgresError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
     if not kinds <= {"number", "unknown"}:
         raise _missing(a, symbol, b)
     kind = common_type((a, b), symbol).base
-    if kind.is_float:
-        raise _missing(a, symbol, b)
+    if kind.is_float:  # Only the remainder is left, which PostgreSQL lacks.
+        a, b = (cast(converted(each, FLOAT8).node, FLOAT8) for each in (a, b))
+        return Value(binary(a.node, symbol, b.node), FLOAT8)
     a, b = (converted(x, NUMERIC if kind == VARDECIMAL else kind) if x.type == UNKNOWN else x for x in (a, b))
     if kind.name == "numeric":
         return numerics.arithmetic(a, symbol, b)

@@ -86,7 +86,7 @@ def is_implicit(source: Type, target: Type) -> bool:
 
 
 def is_lenient(source: Type, target: Type) -> bool:
-    """Accept a bigint where PostgreSQL takes only an integer, as release 0.3.0 did."""
+    """Like `is_implicit`, but accept a bigint where PostgreSQL takes only an integer."""
     return is_implicit(source, target) or (source.is_integer and target.is_integer)
 
 

@@ -109,6 +109,8 @@ class ExpressionDeparser(ABC):
                 return Sql("*")
             case "number":
                 return Sql(number(node.value))
+            case "hexadecimal":
+                return Sql(f"x'{node.value}'")
             case "literal":
                 return Sql(str(node.value).lower())
             case "neg" if value and value.literal:
@@ -284,6 +286,8 @@ class ExpressionDeparser(ABC):
             return f"POSITION(({self.expression(nodes[0])}) IN ({self.expression(nodes[1])}))"
         if name == "timezone" and len(nodes) == 1:
             return f"({self._operand(nodes[0])} AT LOCAL)"
+        if name.startswith("interval "):
+            return f"INTERVAL ({self.expression(nodes[0])}) {name.partition(' ')[2].upper()}"
         if name.startswith("is json"):
             return f"({self._operand(nodes[0])} {name.upper()})"
         if name.startswith("json") and " " in name:

@@ -194,6 +194,8 @@ class Deparser(ExpressionDeparser):
         outer = f" WITHIN GROUP ({self._order(args['within'])})" if "within" in args else ""
         if "filter" in args:
             outer += f" FILTER (WHERE {self.expression(args['filter'].this)})"
+        if "nulls" in args:
+            outer += f" {args['nulls'].upper()}"
         if over := args.get("over"):
             outer += f" OVER {self._window(over) if 'order' in over.args else quote_ident(over.alias)}"
         return f" {self._order(args['order'])}" if args.get("order") else "", outer

@@ -8,7 +8,8 @@ from __future__ import annotations
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import INT4, INT8, TEXT, Type
+from crescando.sql.postgres.loose_constants import BIT_LITERAL, BYTES_HINT, adapted
+from crescando.sql.postgres.types import BYTEA, INT4, INT8, TEXT, Type
 from crescando.sql.postgres.values import Value, converted, padded, range_checked
 from crescando.sql.tree import Node, function, literal
 
@@ -19,6 +20,10 @@ _HINT = "Cast a string or an integer to bit(n), and that to integer or bigint."
 @rules.CASTS.on("bit")
 def _cast(value: Value, kind: Type) -> Value:
     source = value.type
+    if source == BIT_LITERAL:
+        if kind != BYTEA:
+            raise unsupported(f"a bit string as a value of type {kind}", BYTES_HINT)
+        return adapted(value, kind)
     if kind.name == "bit" and (source.category in ("string", "unknown") or source in (INT4, INT8)):
         return Value(_bits(value, kind.length), kind)
     if kind == INT8:

@@ -88,7 +88,7 @@ def _assembled(name: str, arguments: Sequence[Value], _call: rules.Call) -> Valu
 
 @rules.CALLS.on("concat_ws")
 def _joined(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
-    """Unlike PostgreSQL, accept any separator and any number of values, as release 0.3.0 did."""
+    """Unlike PostgreSQL, accept any separator and any number of values."""
     if len(arguments) < 2:
         return None
     separator, *parts = map(_printed, arguments)
