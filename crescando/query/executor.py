@@ -289,14 +289,6 @@ def _keep_plan(
         text.planned = _KeptPlan(plan, catalog, planned_for, dispatcher.statements)
 
 
-def kept_plan(source: Source, catalog: Catalog, dispatcher: Dispatcher) -> SqlPlan | None:
-    """Return the plan with which a statement has last run, if that was kept and suits a session."""
-    kept: _KeptPlan | None = source.planned if isinstance(source, Bound) else None
-    if kept is None or kept.catalog is not catalog or kept.cache is not dispatcher.statements:
-        return None
-    return kept.plan
-
-
 _Pending = dict[Waitable, "StatementRun | TransactionDispatcher"]
 """Unfinished statements, each with the object that cancels it."""
 
@@ -833,6 +825,11 @@ class Executor:
                 return None
             self._probation.note_use(key)
         return entry
+
+    def kept_plan(self, text: Source, catalog: Catalog) -> SqlPlan | None:
+        """Return the cached plan of a translation for a catalog, unless it depends on more than that."""
+        plan: SqlPlan | None = self.cached(_key(text, True))
+        return plan if plan is not None and plan.catalog is catalog and not plan.functions else None
 
     def cache(self, key: Hashable, entry: object) -> None:
         """Add an entry to the statement cache."""

@@ -91,6 +91,8 @@ class SqlPlan:
         Whether it is a query that `direct_reads` may accept.
     has_run : bool
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
+    was_direct : bool
+        Whether the latest execution completed at once, so that `answer_now` will probably succeed.
     capped : SqlPlan or None
         If its result can be streamed, a twin that raises `LargeResultError` instead of returning more than
         a page; see `streaming`.
@@ -108,6 +110,7 @@ class SqlPlan:
     needs_duckdb = False
     may_scan = False
     has_run = False
+    was_direct = False
     capped: SqlPlan | None = None
     is_capped = False
     declined: tuple[str, ...] = ()
@@ -126,6 +129,10 @@ class SqlPlan:
 
     def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         """Like `submit` for a plan that is not immediate; return None if this execution needs a worker."""
+        return None
+
+    def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
+        """Return the result of a query if `Dispatcher.read_now` finds it. This never sends anything."""
         return None
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:

@@ -141,9 +141,6 @@ class AnalyticPlan(SqlPlan):
 class TableQuery(RequestPlan):
     """A SELECT on one table."""
 
-    _was_direct = False
-    """Whether the latest execution completed at once, so that the next one probably needs no request."""
-
     def __init__(
         self, context: PlanContext, select: Select, *, is_lazy: bool, is_merged: bool = False
     ) -> None:
@@ -253,18 +250,26 @@ class TableQuery(RequestPlan):
 
     def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self.bind(params)
-        return dispatcher.track(QueryHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
+        flight: Any = dispatcher.send_one(request, self, params)
+        self.was_direct = self._finish is not None and flight.peek() is not None
+        return dispatcher.track(QueryHandle(self._home, finish, flight))
+
+    def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
+        outcome = self._binding.read_now(session, params)
+        return None if outcome is None or self._finish is None else self._finish(outcome)
 
     def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
         # Only the home of a session that runs one statement at a time has a party.
-        if self._was_direct and dispatcher.party is not None and type(params) is tuple:
-            outcome = self._binding.read_now(dispatcher, params)
-            if outcome is not None and self._finish is not None:
-                return self._finish(outcome)
+        may_look_up = self.was_direct and dispatcher.party is not None and type(params) is tuple
+        if (
+            may_look_up
+            and (answer := self.answer_now(dispatcher, cast("tuple[Any, ...]", params))) is not None
+        ):
+            return answer
         request, finish = self.bind(params)
         flight: Any = dispatcher.send_one(request, self, params)
         outcome = flight.peek()
-        self._was_direct = outcome is not None and self._finish is not None
+        self.was_direct = outcome is not None and self._finish is not None
         return (
             dispatcher.track(QueryHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
         )

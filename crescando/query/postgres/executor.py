@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count, groupby
+from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import _Handle
 from crescando.client.execution.outages import confirming
+from crescando.common.signals import refuse_blocking
 from crescando.errors import (
     PostgresError,
     PredicateError,
@@ -29,28 +31,27 @@ from crescando.query.ddl.statements import view_of
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.dialects import VisibleSchemas
-from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import (
     CACHED_LENGTH_MAX,
     Executor,
     UnbatchableError,
-    kept_plan,
     refuse_non_query,
 )
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
-from crescando.query.postgres.handles import Submitted, TranslatedHandle, driven
+from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Parameters
+from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
-from crescando.sql.clock import Clock
+from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.parser.reuse import REUSE
-from crescando.sql.postgres import inputs
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
@@ -95,22 +96,17 @@ class _Bound(NamedTuple):
     values: Any
 
 
-class _Repeated(Struct):
-    """The entry of the statement cache for a text with the types of its parameters.
-
-    It holds for one `catalog`, and for the settings of one session's `clock`. If it `takes_values`, the plan
-    runs with the caller's parameters as they are.
-    """
-
-    translated: Translated
-    plan: SqlPlan
-    catalog: Catalog
-    clock: Clock
-    takes_values: bool
+def _bound(translated: Translated, parameters: Parameters) -> _Bound:
+    values = parameters.read_as(translated.parameter_oids)
+    return _Bound(translated, translated.source_for(values), translated.bind(values))
 
 
-def _values_for(translated: Translated, parameters: Parameters) -> Any:
-    return translated.bind(parameters.read_as(translated.parameter_oids))
+def _batches(translated: Translated, sets: Sequence[Parameters]) -> list[tuple[Source, list[Any]]]:
+    """Return the statements for sets of parameters of the same types, each with the values that it takes."""
+    if takes_values(translated, sets[0]):
+        return [(translated.source, [each.values for each in sets])]
+    bound = (_bound(translated, each) for each in sets)
+    return [(source, [x.values for x in group]) for source, group in groupby(bound, attrgetter("source"))]
 
 
 class _Dialect:
@@ -148,15 +144,14 @@ class _Dialect:
             translated = self.translate_without_values(text, (), catalog)
         if translated.kind == "other":
             raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql")
-        values = parameters.read_as(translated.parameter_oids)
-        return _Bound(translated, translated.source_for(values), translated.bind(values))
+        return _bound(translated, parameters)
 
 
 class PostgresExecutor:
     """The methods of `Executor` for PostgreSQL's dialect. Its statements are always all-or-nothing."""
 
     def __init__(self, executor: Executor) -> None:
-        self._executor = executor
+        self._executor, self._home = executor, executor.dispatcher.home
         shared = executor.dispatcher.root.shared
         self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
 
@@ -189,15 +184,21 @@ class PostgresExecutor:
             return self._dialect.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
             return self._executor.run(command, params, timeout_s)
+        parameters = Parameters.of(text, params)
+        if timeout_s is None and (known := self._repeated(text, parameters)) is not None:
+            refuse_blocking()
+            with suppress(StatementError):
+                if (answer := known.answer_now(self._home, parameters)) is not None:
+                    return answer
         run = self._executor.new_run(timeout_s, is_atomic=True)
         run.may_stream, run.may_write = may_stream, may_write
-        perform = partial(self._perform, run, text, Parameters.of(text, params))
+        perform = partial(self._perform, run, text, parameters)
         return self._clock(text).run(self._executor.blocking, run, partial(self._translating, run, perform))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
         command_of(text)
-        sets = [Parameters.of(text, each) for each in params_list]
+        sets = Parameters.of_sets(text, list(params_list))
         return self._clock(text).run(
             self._executor.in_transaction,
             timeout_s,
@@ -216,44 +217,42 @@ class PostgresExecutor:
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        parameters = Parameters.of(text, params)
-        if planned_for is None and (started := self._submit_again(text, parameters)) is not None:
-            return started
+        parameters, dispatcher = Parameters.of(text, params), executor.dispatcher
+        if planned_for is None and (known := self._repeated(text, parameters)) is not None:
+            try:
+                if (answer := known.answer_now(dispatcher, parameters)) is not None:
+                    return Answered(dispatcher, answer)
+                clock = known.clock.started()
+                started = clock.run(known.submit, dispatcher, parameters)
+            except StatementError:
+                started = None  # The long way checks the catalog, and quotes the statement.
+            if started is not None:
+                statement = Submitted(dispatcher, text, parameters, None, clock)
+                return self._follow(statement, known.translated, started)
         clock = self._clock(text)
-        return clock.run(self._submit, Submitted(executor.dispatcher, text, parameters, planned_for, clock))
+        return clock.run(self._submit, Submitted(dispatcher, text, parameters, planned_for, clock))
 
-    def _submit_again(self, text: str, parameters: Parameters) -> Any:
-        """Start a statement with the plan of its latest execution; return None if that does not hold."""
+    def _repeated(self, text: str, parameters: Parameters) -> Repeated | None:
+        """Return the plan of a statement's latest execution, if that holds and nothing must run before."""
         executor, dispatcher = self._executor, self._executor.dispatcher
-        known: _Repeated | None = executor.cached((_Repeated, text, parameters.oids, parameters.are_named))
-        if known is None or dispatcher.home is not dispatcher or not executor.is_idle:
+        known: Repeated | None = executor.cached(key_of(text, parameters))
+        if known is None or dispatcher is not self._home or not executor.is_idle:
             return None
-        if known.catalog is not dispatcher.catalog() or known.clock is not self._dialect.clocks.of(
-            dispatcher
-        ):
-            return None
-        translated, values, clock = known.translated, parameters.values, known.clock.started()
-        try:
-            if not known.takes_values:
-                values = tuple(clock.run(_values_for, translated, parameters))
-            started = clock.run(known.plan.submit_atomic, dispatcher, values)
-        except StatementError:
-            return None  # The long way checks the catalog, and quotes the statement.
-        statement = Submitted(dispatcher, text, parameters, None, clock)
-        return None if started is None else self._follow(statement, translated, started)
+        is_current = known.catalog is dispatcher.catalog()
+        return known if is_current and known.clock is self._dialect.clocks.of(dispatcher) else None
 
-    def _remember(self, statement: Submitted, translated: Translated, catalog: Catalog) -> None:
-        """Keep the plan of a statement that has just been sent, if it suits all values of its parameters."""
-        source, oids = translated.source, statement.parameters.oids
-        if not oids or translated.specialized or translated.unused or translated.plugin_types:
+    def _remember(self, text: str, parameters: Parameters, translated: Translated, catalog: Catalog) -> None:
+        """Keep the plan of a statement that has just started outside a transaction, if it `may_repeat`."""
+        if not (parameters.oids and may_repeat(translated)) or self._repeated(text, parameters):
             return
-        if (plan := kept_plan(source, catalog, statement.dispatcher)) is not None and plan.is_immediate:
-            pairs = zip(oids, translated.parameter_oids, strict=True)
-            takes_values = translated.is_direct and all(given or oid in inputs.PLAIN for given, oid in pairs)
-            clock = self._dialect.clocks.of(statement.dispatcher)
-            if (clock.zone, clock.path) == (statement.clock.zone, statement.clock.path):
-                known = _Repeated(translated, plan, catalog, clock, takes_values)
-                self._executor.cache((_Repeated, statement.text, oids, statement.parameters.are_named), known)
+        plan, clock = (
+            self._executor.kept_plan(translated.source, catalog),
+            self._dialect.clocks.of(self._home),
+        )
+        _, zone, _, path = CLOCK.get()
+        if plan is not None and plan.is_immediate and (clock.zone, clock.path) == (zone, path):
+            known = Repeated(translated, plan, catalog, clock, takes_values(translated, parameters))
+            self._executor.cache(key_of(text, parameters), known)
 
     def _submit(self, statement: Submitted) -> Any:
         executor, dispatcher = self._executor, statement.dispatcher
@@ -264,7 +263,7 @@ class PostgresExecutor:
                 translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
                 started = executor.submit(source, values, translated.used, or_enqueue=False)
                 if started is not None:
-                    self._remember(statement, translated, catalog)
+                    self._remember(statement.text, statement.parameters, translated, catalog)
                     return self._follow(statement, translated, started)
             except StatementError:
                 pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
@@ -365,16 +364,20 @@ class PostgresExecutor:
         if needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
             raise TableChangedError
         run.planned_for, run.text = translated.used, text
-        return presented(self._executor.perform(run, source, values), translated)
+        result = self._executor.perform(run, source, values)
+        if run.dispatcher is self._home and self._home.has_replica and not translated.is_write:
+            self._remember(text, parameters, translated, catalog)
+        return presented(result, translated)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
-        bound = [self._dialect.bind(text, each, catalog) for each in sets]
-        translated = (
-            bound[0].translated if bound else self._dialect.translate_without_values(text, (), catalog)
-        )
-        run.planned_for, run.text = translated.used, text
         # Values of other types can need another translation, and so another request.
-        batches = [(each, [x.values for x in group]) for each, group in groupby(bound, lambda x: x.source)]
+        batches: list[tuple[Source, list[Any]]] = []
+        translated = None if sets else self._dialect.translate_without_values(text, (), catalog)
+        for _, (first, *others) in groupby(sets, attrgetter("oids", "are_named")):
+            translated = self._dialect.bind(text, first, catalog).translated
+            batches += _batches(translated, [first, *others])
+        assert translated is not None
+        run.planned_for, run.text = translated.used, text
         if len(batches) <= 1:
             return self._executor.perform_many(run, *(batches[0] if batches else (translated.source, [])))
         transaction, name = run.dispatcher, f"batch {id(run)}"

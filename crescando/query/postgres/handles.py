@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise
@@ -31,6 +32,33 @@ class Submitted(Struct):
     parameters: Parameters
     planned_for: PlannedFor | None
     clock: Clock
+
+
+class Answered(_Handle[Answer], Struct, gc=False, eq=False):
+    """A query that was complete when it was submitted."""
+
+    _dispatcher: Dispatcher
+    _answer: Answer
+
+    def result(self, timeout_s: float | None = None) -> Answer:
+        self._dispatcher.check_process()
+        return self._answer if timeout_s is None else _Handle.result(self, timeout_s)
+
+    def _peek(self) -> Answer:
+        return self._answer
+
+    def _steps(self) -> Steps[Answer]:
+        yield from ()
+        return self._answer
+
+    def done(self) -> bool:
+        return True
+
+    def cancel(self) -> None:
+        """Do nothing, since the query has completed."""
+
+    def _name(self) -> str:
+        return "the statement"
 
 
 class TranslatedHandle(_Handle[Any], Struct, eq=False):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -50,6 +50,17 @@ class Parameters(Struct, gc=False):
             typed.append(value)
         return cls(tuple(kinds), tuple(typed))
 
+    @classmethod
+    def of_sets(cls, text: str, sets: Sequence[Params]) -> list[Parameters]:
+        """Like `of` for each set. NULL and small integers take the type of their column's other values."""
+        are_named = bool(sets) and all(type(each) is dict and each for each in sets)
+        rows: Sequence[Any] = list(map(numbered(text).values_of, cast("Any", sets))) if are_named else sets
+        if {tuple, list}.issuperset(map(type, rows)) and len(set(map(len, rows))) == 1 and rows[0]:
+            kinds, columns = zip(*map(_typed_column, zip(*rows, strict=True)), strict=True)
+            if None not in kinds:
+                return [cls(kinds, values, are_named) for values in zip(*columns, strict=True)]
+        return [cls.of(text, each) for each in sets]
+
     def read_as(self, inferred: Sequence[int]) -> list[Any]:
         """Return the values, with those of unknown type parsed as the types that the statement requires."""
         if len(inferred) > len(self.values):
@@ -59,6 +70,21 @@ class Parameters(Struct, gc=False):
             value if given else _parsed(value, oid)
             for value, given, oid in zip(self.values, self.oids, inferred, strict=True)
         ]
+
+
+def _typed_column(values: Sequence[Any]) -> tuple[int | None, Sequence[Any]]:
+    """Like `_typed` for the values of one parameter. The OID is None if they have no common type."""
+    classes = set(map(type, values)) - {type(None)}
+    if classes == {str} and "\0" not in "".join(filter(None, values)):
+        return 0, values
+    if classes == {int}:
+        numbers = [each for each in values if each is not None]
+        kinds = {_integer_type(min(numbers)), _integer_type(max(numbers))}
+        if 0 not in kinds:
+            return max(kinds, key=_NUMBERS.index), values
+    typed = list(map(_typed, values))
+    kinds = {oid for oid, value in typed if value is not None} or {0}
+    return kinds.pop() if len(kinds) == 1 else None, [value for _, value in typed]
 
 
 def _typed(value: Any) -> tuple[int, Any]:

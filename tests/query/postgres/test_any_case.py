@@ -30,9 +30,16 @@ def store(shared):
     [
         ("SELECT Id, TOTAL FROM Orders ORDER BY total DESC", ("Id", "Total"), [(2, 20), (1, 10)]),
         ("SELECT orders.id FROM public.orders WHERE public.orders.GRÖßE = 'L'", ("Id",), [(2,)]),
-        ("SELECT date::text, count(*) FROM orders WHERE date = date '2024-01-01' GROUP BY date",
-         ("Date", "count"), [("2024-01-01", 1)]),
-        ("SELECT o.total, l.total FROM orders o JOIN lines l ON o.id = l.id AND n = 1", ("Total", "total"), [(10, 5)]),
+        (
+            "SELECT date::text, count(*) FROM orders WHERE date = date '2024-01-01' GROUP BY date",
+            ("Date", "count"),
+            [("2024-01-01", 1)],
+        ),
+        (
+            "SELECT o.total, l.total FROM orders o JOIN lines l ON o.id = l.id AND n = 1",
+            ("Total", "total"),
+            [(10, 5)],
+        ),
         ("SELECT total FROM orders, lines WHERE n = 1 AND größe = 'S'", ("total",), [(5,)]),
         ("SELECT (SELECT total FROM orders WHERE größe = 'S') AS x FROM lines WHERE n = 1", ("x",), [(5,)]),
         ("WITH orders AS (SELECT 7 AS id) SELECT id FROM orders", ("id",), [(7,)]),
@@ -42,10 +49,13 @@ def store(shared):
         ('SELECT "Total" * 0 AS total FROM "Orders" GROUP BY total', ("total",), [(0,)]),
         ("SELECT total * 2 AS total FROM orders WHERE total > 15", ("total",), [(40,)]),
         ('SELECT "Total" * 2 AS total FROM "Orders" WHERE total > 15', ("total",), [(40,)]),
-        ("SELECT * FROM (SELECT id FROM orders) o JOIN (SELECT id, n FROM lines) l USING (id) WHERE n = 1",
-         ("Id", "n"), [(1, 1)]),
+        (
+            "SELECT * FROM (SELECT id FROM orders) o JOIN (SELECT id, n FROM lines) l USING (id) WHERE n = 1",
+            ("Id", "n"),
+            [(1, 1)],
+        ),
     ],
-)  # fmt: skip
+)
 def test_queries(store, sql, names, rows):
     result = store.sql(sql)
     assert (result.names, result.rows()) == (names, rows)

@@ -27,14 +27,21 @@ def store():
         ("SELECT id FROM t WHERE :s IS NULL OR s = :s", {"s": "one"}, [(1,)]),
         ("SELECT id FROM t WHERE s = ':id' AND id = :Id::int", {"Id": "3"}, [(3,)]),
         ("SELECT :b - :a, :a LIMIT:b", {"a": 1, "b": 5}, [(4, 1)]),
-        ("SELECT ARRAY[:a, :end], a[:id], a[id:id], a[(:a)] FROM t WHERE id = :a", {"a": 1, "end": 2},
-         [([1, 2], [1], [1], 1)]),
+        (
+            "SELECT ARRAY[:a, :end], a[:id], a[id:id], a[(:a)] FROM t WHERE id = :a",
+            {"a": 1, "end": 2},
+            [([1, 2], [1], [1], 1)],
+        ),
         ("SELECT a[:id], a[2:id + 2] FROM t WHERE id = ?", (1,), [([1], [2, 3])]),
         ("SELECT a[:id] FROM t WHERE id = 1", (), [([1],)]),
-        ("SELECT json_object('k':id, s:id)::text FROM t WHERE id = :id", {"id": 1}, [('{"k" : 1, "one" : 1}',)]),
+        (
+            "SELECT json_object('k':id, s:id)::text FROM t WHERE id = :id",
+            {"id": 1},
+            [('{"k" : 1, "one" : 1}',)],
+        ),
         ("SELECT $1 * $2, '?'", (300, 300), [(90_000, "?")]),
     ],
-)  # fmt: skip
+)
 def test_parameters(store, sql, params, expected):
     assert store.sql(sql, params).rows() == expected
     for _ in range(3):

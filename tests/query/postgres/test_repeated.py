@@ -1,6 +1,7 @@
 """A pipelined statement that repeats skips its translation, and still follows every change around it."""
 
 import datetime as dt
+from collections import Counter
 
 import pytest
 
@@ -60,3 +61,27 @@ def test_an_unread_write_follows_the_ddl_of_another_session(store):
     assert handles[-1].result().affected == 1
     assert store.sql("SELECT sum(n) FROM t WHERE id >= 10").rows() == [(40,)]
     assert read(store, 10) == [(10, None, 4)]
+
+
+def test_a_blocking_read_follows_the_same_changes(store):
+    assert [store.sql(READ, (1,)).rows() for _ in range(3)] == [[(1, at(0))]] * 3
+    pending = store.sql_nowait("UPDATE t SET at = NULL WHERE id = $1", (1,))
+    assert store.sql(READ, (1,)).rows() == [(1, None)]
+    pending.result()
+    store.sql("ALTER TABLE t DROP at")
+    assert store.sql(READ, (1,)).rows() == [(1,)]
+
+
+def test_sets_with_nulls_and_large_integers_share_one_translation(store, monkeypatch):
+    store.sql("CREATE TABLE u (a bigint, b float8, c text, d date)")
+    day, translate, texts = dt.date(2024, 1, 1), PostgresTranslator.translate, []
+    monkeypatch.setattr(
+        PostgresTranslator,
+        "translate",
+        lambda self, text, *rest: texts.append(text) or translate(self, text, *rest),
+    )
+    rows = [(1, None, "x", day), (None, 0.5, None, None), (2**40, None, "", day)] * 10
+    assert store.sql_many("INSERT INTO u VALUES (?, ?, ?, ?)", rows) == len(rows)
+    assert len(texts) == 1
+    assert Counter(store.sql("SELECT * FROM u").rows()) == Counter(rows)
+    assert store.sql_many("INSERT INTO u (a, b) VALUES (?, ?)", [(1, 2), ("3", 4.5)]) == 2
