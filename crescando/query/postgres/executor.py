@@ -43,6 +43,7 @@ from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Parameters
+from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
 from crescando.schema import TableSchema
@@ -184,7 +185,7 @@ class PostgresExecutor:
             return self._dialect.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
             return self._executor.run(command, params, timeout_s)
-        parameters = Parameters.of(text, params)
+        parameters = Parameters.of(text := requoted(text), params)
         if timeout_s is None and (known := self._repeated(text, parameters)) is not None:
             refuse_blocking()
             with suppress(StatementError):
@@ -198,7 +199,7 @@ class PostgresExecutor:
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
         command_of(text)
-        sets = Parameters.of_sets(text, list(params_list))
+        sets = Parameters.of_sets(text := requoted(text), list(params_list))
         return self._clock(text).run(
             self._executor.in_transaction,
             timeout_s,
@@ -217,7 +218,7 @@ class PostgresExecutor:
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
             return executor.submit(command, params)
-        parameters, dispatcher = Parameters.of(text, params), executor.dispatcher
+        parameters, dispatcher = Parameters.of(text := requoted(text), params), executor.dispatcher
         if planned_for is None and (known := self._repeated(text, parameters)) is not None:
             try:
                 if (answer := known.answer_now(dispatcher, parameters)) is not None:
@@ -305,7 +306,7 @@ class PostgresExecutor:
             return self._executor.describe(command, given)
         if command is not None:
             return Description((), ())
-        statement = numbered(text)
+        statement = numbered(text := requoted(text))
         numbers = (int(each.value[:9]) for each in scan(statement.text, POSTGRES) if each.kind == "parameter")
         keys: Sequence[int | str] = statement.names or range(max(numbers, default=0))
         known = {keys.index(key): kind for key, kind in given_types(keys, given).items()}

@@ -83,3 +83,21 @@ def test_describe(store):
     )
     described = store.describe("SELECT :b FROM t WHERE id = :a", {"b": DataType.DATE})
     assert described.parameters == (DataType.DATE, DataType.INT32)
+
+
+@pytest.mark.parametrize(
+    ("sql", "params", "names", "rows"),
+    [
+        ('SELECT `s` AS `it\'s "q"` FROM `t` WHERE `t`.`id` = ?', (1,), ('it\'s "q"',), [("one",)]),
+        ("SELECT [s] AS [paid?], a[id] FROM [t] WHERE [id] = :id", {"id": 1}, ("paid?", "a"), [("one", 1)]),
+        (
+            "SELECT a [id], ARRAY [id], '`s` [s]' AS c FROM t WHERE id = ?",
+            (1,),
+            ("a", "array", "c"),
+            [(1, [1], "`s` [s]")],
+        ),
+    ],
+)
+def test_backticks_and_brackets_quote_names_unless_they_are_subscripts(store, sql, params, names, rows):
+    result = store.sql(sql, params)
+    assert (result.names, result.rows()) == (names, rows)
