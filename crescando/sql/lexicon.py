@@ -149,10 +149,10 @@ POSTGRES_ROW = _row(rf"-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false)")
 
 POSTGRES_LEXICON = Lexicon(
     (
-        rf"""{_SPACE}*+(?:(?P<prefixed>[bBxX]')"""
+        rf"""{_SPACE}*+(?:(?P<prefixed>[bB]')"""
         rf"""|(?P<unicode>[uU]&(?P<body>{STRING}|"(?:[^"]++|"")++")"""
         rf"(?:{_SPACE}*+(?i:uescape){_SPACE}*+(?P<mark>{STRING}))?)"
-        rf"|(?P<string>[nN]?{STRING}(?:{_CONTINUED})*+|{ESCAPED}|(?P<tag>{_TAG})[\s\S]*?(?P=tag))"
+        rf"|(?P<string>[nNxX]?{STRING}(?:{_CONTINUED})*+|{ESCAPED}|(?P<tag>{_TAG})[\s\S]*?(?P=tag))"
         rf"|(?P<word>{_LETTER}{_IN_WORD}*+)|(?P<number>{NUMERAL})(?!{_LETTER})"
         rf"""|(?P<parameter>\$[0-9]++)(?!{_LETTER})|(?P<quoted>"(?:[^"]++|"")++")"""
         rf"""|(?P<operator>(?!['"0-9]|\.[0-9]|\$[0-9]|{_TAG})(?:{_OPERATOR}))|(?P<end>\Z)|(?P<comment>/\*)"""

@@ -53,9 +53,7 @@ class Resolver:
         """Return the schemas in which to look for a name, in order and without the system's."""
         path, found = self.path, []
         self.check_database(name)
-        for each in (
-            [path.namespace(name.schema)] if name.schema else path.listed(implicit=True) + path.fallback
-        ):
+        for each in [path.namespace(name.schema)] if name.schema else path.listed(implicit=True):
             if each.schema in (*SYSTEM_SCHEMAS, TEMPORARY):
                 continue
             # The table API can create tables in a dropped public.
@@ -235,7 +233,7 @@ class Resolver:
 
     def _current_schema(self, name: Name) -> str:
         path = self.path
-        for each in path.listed() + path.fallback:
+        for each in path.listed():
             is_usable = each.schema == TEMPORARY or path.has(each, self.schemas)
             if is_usable and each.schema not in SYSTEM_SCHEMAS:
                 return each.schema
