@@ -323,10 +323,10 @@ class PostgresExecutor:
         except PredicateError as error:
             raise PostgresError.of(error) from None
         # A numeric or an array has no fixed type in the store, which infers one from the other operand.
-        inferred = dict(enumerate(stored.parameters))
+        inferred, columns = dict(enumerate(stored.parameters)), stored.columns if translated.outputs else ()
         return Description(
             tuple(kind or inferred.get(n) for n, kind in enumerate(types)),
-            tuple(replace(x, name=y.name) for x, y in zip(stored.columns, translated.outputs, strict=True)),
+            tuple(replace(x, name=y.name) for x, y in zip(columns, translated.outputs, strict=True)),
         )
 
     def define_view(self, text: str) -> TableSchema:

@@ -11,7 +11,7 @@ from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.statement.shape import Column
-from crescando.protocol.result_block import ResultPage
+from crescando.protocol.result_block import EmptyRowBlock, ResultPage
 from crescando.sql.postgres.statements import Translated
 
 
@@ -25,6 +25,8 @@ def presented(result: Any, translated: Translated) -> Any:
         return result
     if translated.warnings:
         result = replace(result, warnings=(*result.warnings, *translated.warnings))
+    if not translated.outputs and translated.kind == "query":  # The store has returned a filler column.
+        return replace(result, _page=ResultPage((), EmptyRowBlock(len(result)), 0, len(result)))
     if translated.names == result.names and not translated.is_padded:
         return result
     columns = tuple(map(_padded, result._columns, [each.padded_width for each in translated.outputs]))
