@@ -129,6 +129,8 @@ def _write_uses(write: Write) -> Iterator[Use]:
         yield RelationUse(table.name, _ACTIONS[write.kind] if isinstance(write, Change) else Action.INSERT)
     if isinstance(write, Insert) and write.conflict and write.conflict.assignments:
         yield RelationUse(table.name, Action.UPDATE)
+    if isinstance(write, Insert) and write.conflict and write.conflict.action == "REPLACE":
+        yield from (RelationUse(table.name, each) for each in (Action.UPDATE, Action.DELETE))
     query = _evaluated_by(write)
     if _reads_target(write, query):
         yield RelationUse(table.name, Action.READ)

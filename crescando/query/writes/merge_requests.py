@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 
 import numpy as np
 
@@ -194,8 +195,9 @@ def _send(
         outcome = flight.peek()
         assert isinstance(outcome, WriteOutcome)
         counts += outcome.counts
+    # Many inserts without RETURNING can be staged as one load, which has a single count.
     pending = iter(counts)
-    return [[next(pending) for _ in writes_of(each)] for each in requests]
+    return [list(islice(pending, len(writes_of(each)))) for each in requests]
 
 
 def _is_volatile(merge: MergeInto) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from crescando.sql.parser.queries import QueryParser
 from crescando.sql.tree import WRITES, Node
 
-_AFTER_VALUES = ("", ";", "on", "returning")
+_AFTER_VALUES = ("", ";", ")", "on", "returning")
 
 
 class Writes(QueryParser):
@@ -14,7 +14,7 @@ class Writes(QueryParser):
     def data_statement(self) -> Node:
         """Read a query or a write."""
         ctes = self.with_clause()
-        if self.key() not in WRITES and (self.key() != "replace" or self.is_postgres):
+        if self.key() not in (*WRITES, "replace"):
             return self.query_after(ctes)
         node = self._write()
         node.args["with_"] = ctes
@@ -49,7 +49,7 @@ class Writes(QueryParser):
 
     def _insert(self, node: Node) -> None:
         args = node.args
-        if not self.is_postgres and self.accept("or"):
+        if self.accept("or"):
             args["alternative"] = self.expect("replace", "ignore", "abort", "fail", "rollback")
         if not self.accept("into") and (self.is_postgres or self.key(1) == "into"):
             self.at += not self.is_postgres

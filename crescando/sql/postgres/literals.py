@@ -138,4 +138,4 @@ def plain_pattern(kind: Type) -> str:
         return "'[0-9]{4}-[0-9]{2}-[0-9]{2}" + clock * (kind.name != "date") + "'"
     if kind.name == "uuid":
         return "'[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}'"
-    return "(?i:true|false)|'[tf]'" if kind.name == "bool" else "NULL"
+    return "(?i:true|false)|'[tf]'|[01]" if kind.name == "bool" else "NULL"

@@ -17,6 +17,7 @@ from crescando.sql.lexicon import POSTGRES_ROW, STRING
 from crescando.sql.postgres import literals, xmax
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.loose_constants import adapted
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.queries import SelectBinder
@@ -151,6 +152,8 @@ class WriteBinder(SelectBinder):
             tree = Node("values", expressions=items)
         else:
             query = self.query(source.this if list(source.args) == ["this"] else source)
+            if not query.outputs:
+                raise unsupported("INSERT from a query without columns", "Select a value for one column.")
             columns = inserted_columns(node, columns, len(query.outputs))
             tree = query.converted(lambda n, value: self._stored(value, schema, columns[n]))[0]
             tree = Node("subquery", this=tree) if tree.key == "values" and len(tree.args) > 1 else tree
@@ -159,6 +162,7 @@ class WriteBinder(SelectBinder):
         self.scope.add(alias, columns_of(schema))
         return {
             "columns": list(map(identifier, names)),
+            "alternative": node.text("alternative"),
             "overriding": args["overriding"],
             "expression": tree,
             "conflict": self._conflict(args["conflict"], schema, alias, names, rows)
@@ -193,18 +197,11 @@ class WriteBinder(SelectBinder):
         return _DEFAULT if node.key == "default" else self.expression(node)
 
     def _assigned(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
-        return assigned(value, type_of(column), column.name)
+        kind = type_of(column)
+        return assigned(adapted(value, kind), kind, column.name)
 
     def _stored(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
-        if value is _DEFAULT:
-            return value
-        value = self._assigned(value, schema, column)
-        # The store would generate a value for NULL.
-        if column.identity and value.is_null:
-            raise _null_error(schema, column)
-        if column.identity and value.parameter:
-            self.inputs.checks.append(partial(_check_not_null, schema, column, value.parameter[1]))
-        return value
+        return value if value is _DEFAULT else self._assigned(value, schema, column)
 
     def _conflict(
         self, node: Node, schema: TableSchema, alias: str, names: Sequence[str], rows: Sequence[list[Value]]
@@ -223,9 +220,7 @@ class WriteBinder(SelectBinder):
         if not node.expressions:
             return clause
         if not (keys or name):
-            raise PostgresError(
-                "42601", "ON CONFLICT DO UPDATE requires inference specification or constraint name"
-            )
+            key = list(_only_key(schema))
         if len(rows) > 1 and key and set(key) <= set(names):
             self._require_distinct([[row[names.index(name)] for name in key] for row in rows])
         outer = self.scope
@@ -282,8 +277,7 @@ class WriteBinder(SelectBinder):
         columns, source = [_column(schema, each.name) for each in node.columns], node.expression
 
         def stored(index: int, value: Value) -> Value:
-            column = columns[index]
-            return value if value is _DEFAULT else self._assigned(value, schema, column)
+            return self._stored(value, schema, columns[index])
 
         is_row = node.args["is_row"]
         query = self.query(source.this) if is_row and source.key == "subquery" else None
@@ -333,22 +327,23 @@ def _column(schema: TableSchema, name: str) -> ColumnDef:
 def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
     """Return a pattern for further rows that need no binding."""
     values = (
-        (STRING if type_of(x).category == "enum" else literals.plain_pattern(type_of(x)))
-        + ("" if x.identity else "|(?i:null)")
-        for x in columns
+        STRING if type_of(x).category == "enum" else literals.plain_pattern(type_of(x)) for x in columns
     )
-    row = ",".join(rf"\s*+(?:{value})\s*+" for value in values)
+    row = ",".join(rf"\s*+(?:{value}|(?i:null))\s*+" for value in values)
     return re.compile(rf"(?:\s*+,\s*+\({row}\))++", re.ASCII)
 
 
-def _null_error(schema: TableSchema, column: ColumnDef) -> PostgresError:
-    message = f'null value in column "{column.name}" of relation "{schema.name}" violates not-null constraint'
-    return PostgresError("23502", message, table=schema.name, column=column.name)
-
-
-def _check_not_null(schema: TableSchema, column: ColumnDef, index: int, parameters: list[Any]) -> None:
-    if parameters[index] is None:
-        raise _null_error(schema, column)
+def _only_key(schema: TableSchema) -> Sequence[str]:
+    """Return the columns of the key that DO UPDATE means without a target; none for an expression index."""
+    keys = [Unique(schema.declared_key, schema.key_name)] if schema.declared_key else []
+    keys += (each for each in schema.established if isinstance(each, Unique))
+    if len({each.key for each in keys}) != 1:
+        raise PostgresError(
+            "42601",
+            "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+            hint="Write ON CONFLICT (columns). Only a table with exactly one unique key needs no target.",
+        )
+    return keys[0].columns if keys[0].is_on_columns else ()
 
 
 def _check_zero(index: int, position: int, parameters: list[Any]) -> None:

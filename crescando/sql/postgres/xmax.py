@@ -63,11 +63,13 @@ def _without_casts(node: Node) -> tuple[Node, list[str]]:
 def is_inserted(insert: Node, schema: TableSchema, alias: str, position: int) -> Node:
     """Return the condition in RETURNING that an INSERT has added a row, instead of updating one."""
     conflict = insert.args.get("conflict")
-    if not (conflict and conflict.expressions):
+    replaces = insert.text("alternative") == "replace" and schema.declared_key
+    if not (replaces or (conflict and conflict.expressions)):
         return literal(True)
     if alias == "old":  # It would hide the row's previous version.
         raise unsupported('xmax of a table that is called "old"', "Give the table another alias.", position)
-    return Node("is", this=column("old", _present_column(conflict, schema, position)), expression=NULL.node)
+    name = _present_column(conflict, schema, position) if conflict else schema.declared_key[0]
+    return Node("is", this=column("old", name), expression=NULL.node)
 
 
 def _present_column(conflict: Node, schema: TableSchema, position: int) -> str:

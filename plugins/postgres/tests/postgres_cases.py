@@ -88,7 +88,7 @@ json_build_object(1, timestamp '2024-01-31 10:00')::text | jsonb_build_object('b
 """
 
 EQUAL_OUTPUTS = r"""
-* | item.* | ID | "Mixed" | mixed | "ID" | public.item.id | h + h | h + i | i + n | i * 1.5 | i / 2 | i % 4 | -h | -i | abs(i)
+* | item.* | ID | "Mixed" | "mixed" | "ID" | public.item.id | h + h | h + i | i + n | i * 1.5 | i / 2 | i % 4 | -h | -i | abs(i)
 m * m | m / 2 | m % 1 | m + f | r + r | r + 1 | r * f | i * 1000000000 | n * 2 | i::numeric / 2 | m::int | f::int | r::int2
 round(m / 100 * 15, 2) | i / 2.0 * h | m / 4 + m / 5 | m / 2 * n | round(m / 2, h) | floor(abs(m / 2)) | ceil(-(m / 2)) | (-(m / 5))::int
 round(f) | round(m) | round(m, 1) | round(f::numeric, 1) | floor(m) | floor(i) | sign(m) | trunc(f) | i::text | m::text | b::text
@@ -168,15 +168,14 @@ INSERT INTO item (id, i, m, s, b, d) VALUES (10, 1.5, 1.005, 1.50, 'yes', timest
 INSERT INTO item (id, ts, tz) VALUES (10, now(), LOCALTIMESTAMP) RETURNING ts = tz, ts::date = CURRENT_DATE
 INSERT INTO item (id, v, c) VALUES (10, 'abcde   ', 'a') RETURNING v, c | INSERT INTO item (id, v) VALUES (10, 'abcdef')
 INSERT INTO item (id, v) VALUES (10, N'a ') RETURNING v | INSERT INTO item (id, c) VALUES (10, repeat('a', 5))
-INSERT INTO item (id) VALUES (NULL) | INSERT INTO item (id, b) VALUES (10, 1) | INSERT INTO item (id, i) VALUES (10, '1'::text)
+INSERT INTO part (id) VALUES (NULL) | INSERT INTO item (id, b) VALUES (10, 2) | INSERT INTO item (id, i) VALUES (10, '1'::text)
 INSERT INTO item (id, h) VALUES (10, 40000) | INSERT INTO item (id, m) VALUES (10, 1e7) | INSERT INTO item (id, i) VALUES (10, 99)
 INSERT INTO item (id, u) VALUES (10, 'x') | INSERT INTO item (id, j) VALUES (10, '{') | INSERT INTO item (id, x) VALUES (10, 1)
 INSERT INTO item (id, i) VALUES (10) | INSERT INTO item (id) VALUES (10, 1) | INSERT INTO item VALUES (10, 1) RETURNING h, i
 INSERT INTO item (id, i, d) SELECT id + 10, m, '2024-01-01' FROM item RETURNING i, d | INSERT INTO part VALUES (9, 9)
 INSERT INTO part VALUES (1), (4) ON CONFLICT (id) DO UPDATE SET w = part.w + excluded.id RETURNING id, w
 INSERT INTO part VALUES (4), (4) ON CONFLICT (id) DO UPDATE SET w = 1 | INSERT INTO part VALUES (4), (4) ON CONFLICT DO NOTHING
-INSERT INTO part VALUES (1) ON CONFLICT (id) DO UPDATE SET w = w + 1 | INSERT INTO part VALUES (1) ON CONFLICT DO UPDATE SET w = 1
-INSERT OR REPLACE INTO part VALUES (1) | REPLACE INTO part VALUES (1) | PRAGMA foreign_keys = ON
+INSERT INTO part VALUES (1) ON CONFLICT (id) DO UPDATE SET w = w + 1
 UPDATE item SET i = m, h = f, m = m / 3, s = i, f = m, r = f, n = 2.5 RETURNING i, h, m, s, f, r, n
 UPDATE item SET ts = tz, tz = ts, d = ts, c = v, v = c RETURNING ts, tz, d, c, v | UPDATE item SET v = s || s
 UPDATE item SET (i, b) = ('1', 'f'), "Mixed" = DEFAULT WHERE id = '1' RETURNING i + 1, b, "Mixed" | UPDATE item SET i = s
@@ -187,7 +186,7 @@ UPDATE item SET tz = '2024-01-01 10:00+01', s = 5 WHERE s LIKE 'a%' OR d IN ('20
 UPDATE item SET i = CASE WHEN b THEN 1 ELSE coalesce(h, 2) END, m = 5::numeric / 2, v = left('abc', 2) WHERE 1 = 1 RETURNING i, m, v
 INSERT INTO item (id, d, ts, tz, s, i) VALUES (10, '2024-01-31', '2024-01-31', '2024-01-31 10:00+01', 1, 1 + 1) RETURNING d, ts, tz, s, i
 WITH old AS (SELECT 1 AS id) DELETE FROM part WHERE id IN (SELECT id FROM old) RETURNING id, i, w
-CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT) | CREATE TABLE x (a int) WITHOUT ROWID
+CREATE TABLE x (a int REFERENCES nowhere)
 SELECT array_agg(i ORDER BY i DESC), array_agg(DISTINCT i), array_agg(DISTINCT s ORDER BY s), array_agg(b) FILTER (WHERE false), bit_or(h) FROM item
 SELECT json_agg(m ORDER BY id)::text, array_agg(d ORDER BY id), array_agg(c ORDER BY id) FROM item | SELECT array_agg(id) OVER (ORDER BY id) FROM item
 SELECT id, u.* FROM item LEFT JOIN unnest(ARRAY[i], ARRAY[s, v]) WITH ORDINALITY u(a, b) ON true ORDER BY 1, 4

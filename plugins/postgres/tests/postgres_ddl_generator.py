@@ -113,7 +113,9 @@ class Generator:
     def _value(self, table, column):
         kind = self._kind() if self._chance(0.01) else table.columns.get(column, "integer")
         is_generated = column in table.identities | table.serials
-        return "NULL" if self._chance(0.08) and not is_generated else self._pick(VALUES[kind])
+        value = "NULL" if self._chance(0.08) and not is_generated else self._pick(VALUES[kind])
+        is_flag = table.columns.get(column) == "bool" and value in ("0", "1")  # Only the store accepts it.
+        return "2" if is_flag else value
 
     def _predicate(self, table, column=None):
         column = column or self._column(table)

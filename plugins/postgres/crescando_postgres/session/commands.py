@@ -10,6 +10,7 @@ from crescando.sql.parser.control import Control, read_control, read_modes
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.search_path import setting_of
+from crescando.sql.tree import WRITES
 from crescando_postgres.access.edits import AccessCommand
 from crescando_postgres.access.grants import read_default_privileges, read_grant
 from crescando_postgres.access.owners import read_owned
@@ -143,7 +144,7 @@ def _items(cursor: Cursor) -> tuple[str, ...]:
 
 def _statement(cursor: Cursor) -> str:
     """Return the rest of the command, which must be a query or a write."""
-    if cursor.key() not in ("select", "with", "values", "table", "(", "insert", "update", "delete", "merge"):
+    if cursor.key() not in ("select", "with", "values", "table", "(", "replace", *WRITES):
         raise cursor.error()
     start, cursor.at = cursor.peek().start, len(cursor.tokens) - 1
     return cursor.text[start:]

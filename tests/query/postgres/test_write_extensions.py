@@ -1,0 +1,153 @@
+"""The forms of writes that PostgreSQL rejects and the store accepts. SQLite has most of them too."""
+
+import sqlite3
+from contextlib import closing, nullcontext
+from random import Random
+
+import pytest
+
+import crescando
+from crescando.errors import PostgresError, StatementError
+
+TABLES = {
+    "keyed": "id int PRIMARY KEY, code int, flag boolean, n int DEFAULT 7",
+    "coded": "id int PRIMARY KEY, code int UNIQUE, flag boolean, n int DEFAULT 7",
+}
+VERBS = ("INSERT OR REPLACE", "REPLACE", "INSERT OR IGNORE")
+
+
+@pytest.fixture(params=[1, 3])
+def store(request):
+    with crescando.open(storages=request.param, replication=1, dialect="postgres") as opened:
+        for name, columns in TABLES.items():
+            opened.sql(f"CREATE TABLE {name} ({columns})")
+        yield opened
+
+
+def generated_write(random):
+    """Return a statement, with ``$n`` for its parameters, and their values."""
+    table, values = random.choice(list(TABLES)), []
+
+    def constant(value):
+        if random.random() < 0.5:
+            return "NULL" if value is None else str(value)
+        values.append(value)
+        return f"${len(values)}"
+
+    def row(key):
+        cells = key, random.choice([None, *range(6)]), random.choice([0, 1, None])
+        return ", ".join(map(constant, cells))
+
+    target, form = f"INTO {table} (id, code, flag)", random.randrange(6)
+    if form == 0:
+        sql = f"UPDATE {table} SET flag = {constant(random.randrange(2))}, n = n + 1 WHERE id % 2 = 0"
+    elif form == 1:
+        rows = ", ".join(f"({row(key)})" for key in random.sample(range(8), 2))
+        sql = f"INSERT INTO keyed (id, code, flag) VALUES {rows} ON CONFLICT DO UPDATE"
+        sql += f" SET n = keyed.n + excluded.id, flag = {constant(random.randrange(2))}"
+    elif form == 2:
+        source = f"SELECT id + 1, code, {constant(random.randrange(2))} FROM keyed WHERE id < 7 ORDER BY id"
+        sql = f"{random.choice(VERBS)} {target} {source}"
+    else:
+        rows = ", ".join(f"({row(random.randrange(8))})" for _ in range(random.randint(1, 3)))
+        sql = f"{random.choice(VERBS)} {target} VALUES {rows}"
+    return sql, values
+
+
+def test_generated_writes_have_the_effect_that_they_have_in_sqlite(store):
+    random = Random(142)
+    with closing(sqlite3.connect(":memory:")) as oracle:
+        for name, columns in TABLES.items():
+            oracle.execute(f"CREATE TABLE {name} ({columns})")
+        for _ in range(120):
+            sql, values = generated_write(random)
+            oracle.execute(sql, {str(n): each for n, each in enumerate(values, 1)})
+            with store.begin() if random.random() < 0.3 else nullcontext(store) as session:
+                session.sql(sql, values)
+            for query in (f"SELECT * FROM {name} ORDER BY id" for name in TABLES):
+                assert store.sql(query).rows() == oracle.execute(query).fetchall(), (sql, values)
+
+
+@pytest.mark.parametrize(("verb", "n_true"), list(zip(VERBS, (1_000, 1_000, 0), strict=True)))
+def test_many_rows_come_from_constants_or_from_sets_of_parameters(store, verb, n_true):
+    for flag in (0, 1):
+        rows = [(key, flag) for key in range(1_000)]
+        store.sql(f"{verb} INTO keyed (id, flag) VALUES {', '.join(map(str, rows))}")
+        store.sql_many(f"{verb} INTO coded (id, flag) VALUES ($1, $2)", rows)
+    for name in TABLES:
+        assert store.sql(f"SELECT count(*), sum(flag::int) FROM {name}").rows() == [(1_000, n_true)]
+
+
+def test_a_replacing_insert_returns_the_previous_row(store):
+    store.sql("INSERT INTO keyed (id, n) VALUES (1, 5)")
+    sql = "REPLACE INTO keyed (id) VALUES (1), (2) RETURNING id, old.n, n, xmax = 0, old IS NULL"
+    assert store.sql(sql).returned.rows() == [(1, 5, 7, False, False), (2, None, 7, True, True)]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "INSERT INTO keyed (id, flag) VALUES (2, {})",
+        "UPDATE keyed SET flag = {}",
+        "UPDATE keyed SET (n, flag) = (1, {})",
+        "MERGE INTO keyed USING (SELECT 1 AS k) AS s ON id = k WHEN MATCHED THEN UPDATE SET flag = {}",
+        "INSERT INTO keyed (id, flag) VALUES " + "".join(f"({n}, 0), " for n in range(3, 999)) + "(2, {})",
+    ],
+    ids=lambda write: f"{write[:6]}-{len(write)}",
+)
+def test_a_boolean_takes_no_integer_other_than_zero_and_one(store, write):
+    store.sql("INSERT INTO keyed (id) VALUES (1)")
+    store.sql(write.format(1))
+    for arguments in ([write.format(2)], [write.format(10)], [write.format(-1)], [write.format("$1"), [2]]):
+        with pytest.raises(PostgresError, match="boolean") as raised:
+            store.sql(*arguments)
+        assert raised.value.sqlstate == "42804"
+    assert store.sql("SELECT count(*) FROM keyed WHERE flag").rows() == [(1,)]
+
+
+def test_a_boolean_takes_no_computed_integer(store):
+    with pytest.raises(PostgresError, match="expression is of type integer"):
+        store.sql("UPDATE keyed SET flag = n - 7")
+
+
+@pytest.mark.parametrize("kind", ["serial", "int GENERATED BY DEFAULT AS IDENTITY"])
+def test_null_generates_a_key(store, kind):
+    store.sql(f"CREATE TABLE t (id {kind} PRIMARY KEY, n int)")
+    assert store.sql("INSERT INTO t VALUES (NULL, 0) RETURNING id").returned.rows() == [(1,)]
+    store.sql("INSERT INTO t VALUES ($1, 0)", [None])
+    store.sql_many("INSERT INTO t VALUES ($1, $2)", [(None, 0)] * 3)
+    store.sql("INSERT INTO t SELECT NULL, 0")
+    store.sql("MERGE INTO t USING (SELECT 1) AS s ON false WHEN NOT MATCHED THEN INSERT VALUES (NULL, 0)")
+    store.sql("INSERT INTO t VALUES " + ", ".join(["(NULL, 0)"] * 1_000))
+    assert store.sql("SELECT count(DISTINCT id), max(id) FROM t").rows() == [(1_007, 1_007)]
+
+
+def test_null_generates_no_other_value(store):
+    store.sql("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY, b serial)")
+    store.sql("ALTER TABLE t ALTER b DROP NOT NULL")
+    assert store.sql("INSERT INTO t (b) VALUES (NULL) RETURNING b").returned.rows() == [(None,)]
+    with pytest.raises(StatementError, match="GENERATED ALWAYS"):
+        store.sql("INSERT INTO t (a) VALUES (NULL)")
+
+
+@pytest.mark.parametrize(
+    ("sql", "sqlstate"),
+    [
+        ("INSERT INTO coded VALUES (1) ON CONFLICT DO UPDATE SET n = 1", "42601"),
+        ("INSERT INTO keyed VALUES (1), (1) ON CONFLICT DO UPDATE SET n = 1", "21000"),
+        ("INSERT OR ABORT INTO keyed VALUES (1)", "0A000"),
+        ("INSERT OR IGNORE INTO keyed VALUES (1) ON CONFLICT DO NOTHING", "0A000"),
+    ],
+)
+def test_an_ambiguous_conflict_rule_is_refused(store, sql, sqlstate):
+    with pytest.raises(StatementError) as raised:
+        store.sql(sql)
+    assert raised.value.sqlstate == sqlstate
+
+
+def test_a_merge_loads_many_rows_into_a_table_of_its_transaction(store):
+    with store.begin(locks=True, isolation="repeatable read") as transaction:
+        transaction.sql("CREATE TEMP TABLE seen (page int PRIMARY KEY)")
+        merge = "MERGE INTO seen USING generate_series(1, 12000) AS v ON v = page"
+        assert transaction.sql(f"{merge} WHEN NOT MATCHED THEN INSERT VALUES (v)").affected == 12_000
+    assert store.sql("SELECT count(*) FROM seen").rows() == [(12_000,)]
