@@ -91,7 +91,7 @@ def _expression(node: Node) -> str:
         case "nullsafeeq" | "nullsafeneq":
             a, b = printed(node.this, Level.SUM), printed(node.expression, Level.SUM)
             return f"{a} IS {'NOT ' * (key == 'nullsafeeq')}DISTINCT FROM {b}"
-        case "any" | "all" | "where" | "having":
+        case "any" | "all" | "where" | "having" | "qualify":
             return f"{key.upper()} {printed(node.this)}"
         case "limit" | "offset":
             return f"{key.upper()} {printed(node.expression)}"
@@ -224,6 +224,7 @@ def _body(node: Node) -> str:
         _clause("GROUP BY", args["group"].expressions if args.get("group") else ()),
         _optional(node, "having"),
         _clause("WINDOW", args.get("windows") or ()),
+        _optional(node, "qualify"),
     )
 
 

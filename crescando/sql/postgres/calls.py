@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from abc import ABC
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -161,7 +162,7 @@ class CallBinder(SourceCalls, ABC):
                 entry.node(name, bound, entry.result, is_volatile=self.has_effects), entry.result, name
             )
         strings = [str(x.value).lower() if x.key == "literal" else x.value for x in nodes]
-        index = self.inputs.derive(lambda _, session: entry.evaluate(session, strings))
+        index = self.inputs.derive(partial(_evaluated, entry, tuple(strings)))
         return replace(values.cast(Node("placeholder", -1, index), entry.result), name=name)
 
     def _of_plugin(self, plugin: plugins.Definition, node: Node) -> Value:
@@ -414,6 +415,10 @@ def _sorted_fields(arguments: Sequence[Value]) -> list[Value]:
 def _has_subquery(value: Value) -> bool:
     """Return whether DuckDB would take a copy of a value, as a sort key, for another expression."""
     return any(each.key == "select" for each in value.node.parts())
+
+
+def _evaluated(entry: ClientFunction, strings: Sequence[str], _parameters: list[Any], session: object) -> Any:
+    return entry.evaluate(session, strings)
 
 
 def _argument(value: Value, kind: Type) -> Value:

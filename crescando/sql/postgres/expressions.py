@@ -45,7 +45,6 @@ from crescando.sql.postgres.types import (
     BPCHAR,
     BY_OID,
     INT2,
-    INT4,
     INT8,
     NUMERIC,
     RECORD,
@@ -202,7 +201,11 @@ class ScalarBinder(ABC):
     ) -> branches.ConditionalOperand:
         """Bind an operand that other operands can make unreachable."""
         inputs, scope, n_cases = self.inputs, self.scope, self.n_cases
-        n_derived, n_checks, n_conversions = len(inputs.derived), len(inputs.checks), len(inputs.conversions)
+        n_derived, n_checks, n_conversions = (
+            len(inputs.derived_uses),
+            len(inputs.checks),
+            len(inputs.conversions),
+        )
         value, failure = NULL, None
         try:
             value = convert(self.expression(node)) if convert else self.expression(node)
@@ -211,7 +214,7 @@ class ScalarBinder(ABC):
             if (inputs.is_stored and not self.frame) or not branches.can_wait(error, node):
                 raise
             self.scope, self.n_cases, failure = scope, n_cases, error.with_traceback(None)
-        derived, checks = range(n_derived, len(inputs.derived)), range(n_checks, len(inputs.checks))
+        derived, checks = range(n_derived, len(inputs.derived_uses)), range(n_checks, len(inputs.checks))
         return branches.ConditionalOperand(
             node, value, failure, derived, checks, inputs.conversions[n_conversions:]
         )
@@ -470,7 +473,7 @@ class ScalarBinder(ABC):
     def _scalar_query(self, node: Node) -> Value:
         query = self.query(node.this)
         tree, outputs = query.finished()
-        if len(outputs) > 1:
+        if len(outputs) != 1:
             raise PostgresError("42601", "subquery must return only one column", position=position_of(node))
         scope, clauses = query.scope, [name for name, value in node.this.args.items() if value]
         if scope and scope.has_outer_aggregate and not scope.has_aggregate and clauses == ["expressions"]:
@@ -504,7 +507,7 @@ class ScalarBinder(ABC):
         is_weak = value.is_name_weak or not value.name
         name = kind.name if is_weak else value.name
         if value.type == BOOL and kind in (INT2, INT8):  # PostgreSQL has this cast only for integer.
-            value = converted(value, INT4)
+            value = values.cast(value.node, kind)
         convert = arrays.explicitly if kind.is_array else values.explicitly
         meaning = meanings.typed(value.meaning)
         return replace(convert(value, kind), name=name, is_name_weak=is_weak, literal=None, meaning=meaning)

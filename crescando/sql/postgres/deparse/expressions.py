@@ -17,6 +17,7 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.sql.postgres.deparse.constants import constant, number, type_name
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.locales import source_domain
+from crescando.sql.postgres.loose_constants import adapted_operands
 from crescando.sql.postgres.meanings import source_type
 from crescando.sql.postgres.operators import ignores_spaces
 from crescando.sql.postgres.types import BPCHAR, FLOAT8, NUMERIC, TEXT, UNKNOWN, Type
@@ -220,7 +221,7 @@ class ExpressionDeparser(ABC):
         symbol, quantifier = ("<>", "ALL") if is_negated else ("=", "ANY")
         if len(items) == 1:
             return self._operation(left, symbol, items[0])
-        values = [self.tracer.values[each] for each in (left, *items)]
+        values = adapted_operands([self.tracer.values[each] for each in (left, *items)])
         kind = common_type(values, "IN")
         if kind.category in ("record", "array") or not all(x.literal or x.is_null for x in values[1:]):
             return Sql(f"{self._operand(left)} {'NOT ' * is_negated}IN ({self.listed(items)})", "list")

@@ -42,7 +42,9 @@ class Deparser(ExpressionDeparser):
         if order := args.get("order"):
             sql += f"{line}  {self._order(order, self._plain_outputs(node))}"
         for word in filter(args.get, ("offset", "limit")):
-            sql += f"{line} {word.upper()} {self.expression(args[word].expression)}"
+            n_rows, has_ties = self.expression(args[word].expression), args[word].args.get("with_ties")
+            clause = f"FETCH FIRST ({n_rows}) ROWS WITH TIES" if has_ties else f"{word.upper()} {n_rows}"
+            sql += f"{line} {clause}"
         if isinstance(node.value, RowLock):
             sql += f"{line} {node.value.written(partial(self._locked_label, node))}"
         self.indent = outer
@@ -130,6 +132,8 @@ class Deparser(ExpressionDeparser):
         if args.get("windows"):
             windows = (f"{quote_ident(each.name)} AS {self._window(each)}" for each in args["windows"])
             sql += f"{line}  WINDOW {', '.join(windows)}"
+        if args.get("qualify"):
+            sql += f"{line} QUALIFY {self.expression(args['qualify'].this)}"
         return sql
 
     def _outputs(self, select: Node, is_view: bool) -> Iterator[tuple[str, str]]:
