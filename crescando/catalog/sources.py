@@ -42,7 +42,7 @@ COMPOSITE, NO_FIELDS, INEXACT = " (composite)", " (without fields)", " (inexact)
 """Can follow the name of a source type. Equal values of an `INEXACT` one can have different strings."""
 
 READERS_ZONE = "<READER>0<READER>0,J1,J2"
-"""A view that is created in this time zone has the zone of each session that reads it.
+"""In a stored view or default, this time zone stands for that of the session that evaluates it.
 
 The yearly changes keep the binder from taking it for UTC, whose conversions it omits.
 """

@@ -44,6 +44,12 @@ class Clock(NamedTuple):
 ACTUAL = Clock()
 CLOCK = ContextVar("clock", default=ACTUAL)
 
+LATER_CLOCKS = ("statement_timestamp", "clock_timestamp")
+"""The functions that advance within a transaction. In a default, both return the start of the statement.
+
+A write can evaluate a default several times, as for a check or a generated column, and needs one value.
+"""
+
 
 def carried[T](function: Callable[[], T]) -> Callable[[], T]:
     """Make a function keep the current clock when it runs later, or in another thread."""

@@ -769,7 +769,7 @@ class TransactionDispatcher(Dispatcher):
                 try:
                     if self._work.fatal is not None:
                         raise copied_error(self._work.fatal)
-                    self._awaited = next(statement.steps)
+                    self._awaited = statement.clock.run(next, statement.steps)
                     continue
                 except StopIteration as stop:
                     statement.outcomes = stop.value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from crescando.client.futures.pending import Pending, copied_error
@@ -11,6 +11,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.common.signals import refuse_reentry
 from crescando.errors import CrescandoError
 from crescando.protocol.requests import SchemaChanged
+from crescando.sql.clock import CLOCK, Clock
 
 TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
@@ -41,6 +42,8 @@ class QueuedStatement:
     """Whether the caller has received the error."""
     woken: Promise[None] | None = None
     """Ends the caller's wait for a step other than a read, such as taking a snapshot."""
+    clock: Clock = field(default_factory=CLOCK.get)
+    """The caller's clock, for the defaults that the steps evaluate later or in another thread."""
 
     def wake(self, _: object = None) -> None:
         if (woken := self.woken) is not None:

@@ -63,10 +63,13 @@ from crescando.expressions.values.columns import (
 )
 from crescando.expressions.values.fitting import fitted_column
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.clock import CLOCK, current_time
+from crescando.sql.clock import CLOCK, LATER_CLOCKS, current_time
 from crescando.sql.constant import INTEGER_RANGE
+from crescando.sql.lexicon import STRING
+from crescando.sql.reader_zone import with_zone
 
 _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")
+_LATER_CLOCK = re.compile(rf"{STRING}|\b({'|'.join(LATER_CLOCKS)})\(\)")
 
 
 def check_default(column: ColumnDef) -> None:
@@ -207,9 +210,9 @@ def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:
     """Evaluate a default, given the results of each of its calls of ``nextval``."""
     results = [Column(DataType.INT64, np.array(each, np.int64)) for each in numbers]
     rows = RowEvaluator(list(map(str, range(len(numbers)))), results, "DEFAULT", {NOW.key: current_time()})
-    expression = parse_where(with_calls_as_columns(column.default))
-    refuse_plugins(expression, "a default")
-    return rows.compute(_at_local_time(expression, column.type, CLOCK.get().zone).cast(column.type))
+    zone = CLOCK.get().zone
+    expression = _expression(with_calls_as_columns(column.default), zone)
+    return rows.compute(_at_local_time(expression, column.type, zone).cast(column.type))
 
 
 def check_not_supplied(schema: TableSchema, rows: TypedRows) -> None:
@@ -243,8 +246,7 @@ def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | Non
     if _NOW.fullmatch(default):
         # SQLite schemas keep times in strings, in UTC and to the second.
         default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
-    expression = parse_where(default or "NULL")
-    refuse_plugins(expression, "a default")
+    expression = _expression(default or "NULL", zone)
     if _reads_clock(expression) or has_draws(expression):
         return _at_local_time(expression, kind, zone).cast(kind), None
     try:
@@ -252,6 +254,20 @@ def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | Non
     except TypeMismatchError:
         value = _evaluated(expression.cast(kind), kind, None)
     return Literal(python_values(value)[0]), value
+
+
+def _expression(default: str, zone: str) -> Expr:
+    """Parse a default for a writer in a zone. The parser lacks `LATER_CLOCKS`, so they pass as parameters."""
+
+    def with_clocks(part: Expr) -> Expr:
+        if isinstance(part, Placeholder) and part.key in LATER_CLOCKS:
+            return call(str(part.key))
+        return with_children(part, with_clocks)
+
+    sql = _LATER_CLOCK.sub(lambda found: f":{found[1]}" if found[1] else found[0], default)
+    expression = parse_where(with_zone(sql, zone))
+    refuse_plugins(expression, "a default")
+    return expression if sql == default else with_clocks(expression)
 
 
 def _at_local_time(default: Expr, kind: DataType, zone: str) -> Expr:
@@ -294,7 +310,7 @@ def _reads_clock(expression: Expr) -> bool:
     if isinstance(expression, InList):
         return _reads_clock(expression.term)
     return isinstance(expression, Call) and any(
-        [expression.op in CLOCKS, *map(_reads_clock, expression.args)]
+        [expression.op in (*CLOCKS, *LATER_CLOCKS), *map(_reads_clock, expression.args)]
     )
 
 

@@ -87,11 +87,12 @@ from crescando.expressions.parameters import (
 from crescando.expressions.values.fitting import fitted_value
 from crescando.expressions.values.spellings import canonical_constant, canonical_term
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
-from crescando.sql.clock import current_time
+from crescando.sql.clock import CLOCK, LATER_CLOCKS, current_time
 from crescando.sql.column_input import ColumnInput, input_of, precision_of
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
+    AssumedUtc,
     Constant,
     Numeral,
     adapt,
@@ -470,6 +471,8 @@ class Binder:
     def _clock(self, name: str) -> _Untyped:
         self._now = self._now or current_time()
         now = _Untyped(self._now, NOW)
+        if name in LATER_CLOCKS:
+            return now.converted(_statement_time)
         return now.converted(_date_of) if name == "current_date" else now
 
     def _membership(self, expression: InList) -> Term:
@@ -506,7 +509,7 @@ class Binder:
         op, args = expression.op, expression.args
         if op in DRAWS:
             return self._draw(expression)
-        if op in CLOCKS:
+        if op in CLOCKS or op in LATER_CLOCKS:
             return self._clock(op)
         if op in _MIRRORED:
             for symbol, column, other in ((op, args[0], args[1]), (_MIRRORED[op], args[1], args[0])):
@@ -992,6 +995,12 @@ def _cast_string(target: DataType, value: Constant) -> Constant:
     is_iso = target in TEMPORAL and isinstance(value, str) and value[4:5] == value[7:8] == "-"
     result: Constant = value if is_iso and len(str(value)) >= 10 else coerced(value, target)
     return result
+
+
+def _statement_time(now: Constant) -> Constant:
+    """Return the start of the statement. Without a clock, as in the table API, `now` is that time."""
+    started_s = CLOCK.get().statement_s
+    return AssumedUtc.fromtimestamp(started_s, dt.UTC) if started_s else now
 
 
 def _date_of(moment: Constant) -> dt.date:

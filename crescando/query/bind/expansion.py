@@ -10,14 +10,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 
-from crescando.catalog.sources import READERS_ZONE
 from crescando.client.execution.dispatcher import Catalog
 from crescando.query.bind.view_functions import require_signatures
 from crescando.query.logical.errors import NESTING_MAX, ViewError, naming_errors
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse
-from crescando.sql.printer import quoted
+from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import Parsed
 
 EXPANSIONS_MAX = 256
@@ -71,14 +70,6 @@ def visible_names(schema: TableSchema, catalog: Catalog) -> tuple[str, ...]:
     return tuple(name for name in catalog.columns[schema.name] if name in names) or names[:1]
 
 
-def _in_session_zone(query: str) -> str:
-    from crescando.sql.postgres import zones
-
-    if READERS_ZONE not in query:
-        return query
-    return query.replace(quoted(READERS_ZONE), quoted(zones.definition(CLOCK.get().zone)))
-
-
 @contextmanager
 def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalog]]:
     """Yield a view's query, whose tree is shared and must not be changed, and the catalog for its names.
@@ -91,5 +82,5 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, Catalo
     inner = ViewCatalog(view, catalog)
     with naming_errors(view):
         require_signatures(view)
-        query = with_session_output(_in_session_zone(view.view))
+        query = with_session_output(with_zone(view.view, CLOCK.get().zone))
         yield _parse(with_reader_values(query, inner.root)), inner

@@ -10,7 +10,7 @@ from crescando.catalog import sequences
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind
-from crescando.errors import TypeMismatchError, counted
+from crescando.errors import NotSupportedError, TypeMismatchError, counted
 from crescando.expressions.binder.generated import generated_error
 from crescando.expressions.expression import Expr, Placeholder
 from crescando.query.bind.binder import QueryBinder
@@ -33,10 +33,12 @@ from crescando.query.logical.writes import (
 from crescando.query.sequence_functions import has_sequence_call, is_sequence_call
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.aggregates import AGGREGATES, SIGNATURES
+from crescando.sql.clock import CLOCK, LATER_CLOCKS
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.lexer import ParameterMarker
 from crescando.sql.parser import Parser
+from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import QUERIES, Node, Parsed
 
 _FUNCTIONS_OF_ROWS = frozenset({*SIGNATURES, "generate_series", "unnest"})
@@ -221,9 +223,14 @@ class WriteBinder(QueryBinder):
         sql = sequences.nextval_sql(own) if own else column.default
         if not sequences.sequences_in(sql):
             return None
-        value = Node("paren", this=Parser.of(sql, EXPRESSION).expression())
+        value = Node("paren", this=Parser.of(with_zone(sql, CLOCK.get().zone), EXPRESSION).expression())
         for each in value.walk():
             each.start = -1
+            if each.key == "function" and each.this in LATER_CLOCKS:
+                raise NotSupportedError(
+                    f"column {column.name!r} cannot be set to DEFAULT, which calls both nextval() and "
+                    f"{each.this}(); write out the expression with statement_timestamp()"
+                )
         return value.linked()
 
     def _row_subquery(self, node: Node, width: int, scope: NameScope) -> Expr:

@@ -17,6 +17,7 @@ from crescando.errors import CrescandoError
 from crescando.expressions.expression import ColumnName, Identifier, resolve
 from crescando.query.ddl.changes import with_column_changed, with_identity
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.clock import LATER_CLOCKS
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import STRING
 from crescando.sql.printer import quoted, quoted_name
@@ -51,7 +52,10 @@ def with_default(table: TableSchema, name: str, action: Node, catalog: Catalog) 
     In the store's dialect, ``nextval`` implies NOT NULL, and makes a serial column of a missing sequence.
     """
     column, sql = table.column(name), action.args["default"].value if "default" in action.args else ""
-    if action.args.get("is_postgres", True) or not (found := _NEXTVAL.fullmatch(sql)):
+    is_postgres = action.args.get("is_postgres", True)
+    if is_postgres and sql.removesuffix("()") in LATER_CLOCKS:
+        return with_column_changed(table, name, identity=None, default=sql)
+    if is_postgres or not (found := _NEXTVAL.fullmatch(sql)):
         return with_column_changed(table, name, identity=None, default=_standard(sql, column))
     last = _LAST_NAME.search(written := found[1][1:-1].replace("''", "'"))
     assert last is not None

@@ -21,8 +21,9 @@ from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
 from crescando.sql.constant import Numeral, normalise, to_stored
-from crescando.sql.postgres import oids, rules, values, zones
+from crescando.sql.postgres import oids, rules, values
 from crescando.sql.postgres.array_items import pinned_items
+from crescando.sql.postgres.deferral import converts_in_utc
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import BoundQuery, numbered, selected_from
@@ -267,7 +268,7 @@ def _is_wider(old: Type, new: Type) -> bool:
     if old.category != new.category or new.name in ("date", "float4", "cidr", "bpchar"):
         return False
     if "timestamptz" in (old.name, new.name):
-        return zones.current().is_utc
+        return converts_in_utc()
     return old.is_integer or (not new.is_integer and old.is_float == new.is_float)
 
 
@@ -321,14 +322,16 @@ def _of_parameter(value: Value) -> Value:
     inputs, index = value.parameter
     declared = inputs.parameters.get(index, value.type)
     kind = TEXT.array if declared.element.is_alias else declared
+    derived = inputs.derive(partial(_parameter_string, index, kind, declared))
+    return converted(cast(values.parameter(inputs, derived, TEXT).node, kind), value.type)
 
-    def derive(parameters: list[Any], _session: object) -> str | None:
-        if (array := parameters[index]) is None:
-            return None
-        return _string(kind.data_type, array if kind == declared else mapped(str, array))
 
-    array = cast(values.parameter(inputs, inputs.derive(derive), TEXT).node, kind)
-    return converted(array, value.type)
+def _parameter_string(
+    index: int, kind: Type, declared: Type, parameters: list[Any], _session: object
+) -> str | None:
+    if (array := parameters[index]) is None:
+        return None
+    return _string(kind.data_type, array if kind == declared else mapped(str, array))
 
 
 def _built(array: Value) -> Value:

@@ -15,6 +15,7 @@ from crescando.sql.constant import Numeral
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.parser import Parser
 from crescando.sql.postgres import literals
+from crescando.sql.postgres.deferral import deferring
 from crescando.sql.postgres.scope import stored_sql
 from crescando.sql.postgres.types import (
     BOOL,
@@ -50,6 +51,7 @@ _ROUNDED = (Type("time"), TIMESTAMP, TIMESTAMPTZ, NUMERIC.array)
 _TYPED = {each.data_type: each for each in (FLOAT4, FLOAT8, DATE, *_ROUNDED)}
 
 
+@deferring("default")
 def default_of(value: Value, kind: Type, column: str) -> Node:
     """Return the default for a column of type `kind`. A number keeps its digits."""
     if value.node.equals(function("now")) and kind.category == "time":

@@ -64,6 +64,7 @@ from crescando.expressions.binder.sizes import checked_size, size_of
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
+from crescando.sql.clock import CLOCK
 from crescando.transactions import write_paths
 from crescando.transactions.atomic import returned_size
 from crescando.transactions.atomic.guarded import Guard, guarded_write
@@ -228,6 +229,7 @@ class AtomicWrite:
         self._transaction: TransactionDispatcher | None = None
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._generation = generation
+        self._clock = CLOCK.get()  # Its steps can evaluate defaults, and run in another thread.
         self._returns: list[Promise[None]] = []
         self._plan(request)
 
@@ -501,7 +503,7 @@ class AtomicWrite:
         with closing(steps):
             while True:
                 try:
-                    awaited = next(steps)
+                    awaited = self._clock.run(next, steps)
                 except StopIteration as stop:
                     return cast("_T", stop.value)
                 if not (has_effect or awaited.done()):

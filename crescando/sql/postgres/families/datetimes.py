@@ -9,8 +9,9 @@ from crescando.datatypes.temporal.units import HOUR, MICROS, MINUTE, SECOND
 from crescando.engine.functions.time_fields import SCALES
 from crescando.engine.statement.functions import OPERATORS, TRUNC_UNITS
 from crescando.schema import DIGITS_MAX, DataType
-from crescando.sql.clock import statement_start
-from crescando.sql.postgres import overloads, rules, zones
+from crescando.sql.clock import LATER_CLOCKS, statement_start
+from crescando.sql.postgres import overloads, rules
+from crescando.sql.postgres.deferral import DEFERRED, converts_in_utc
 from crescando.sql.postgres.families.intervals import parts
 from crescando.sql.postgres.families.time_casts import (
     CATEGORIES,
@@ -62,7 +63,7 @@ rules.PARAMETERS.update(
 
 
 def _now(kind: Type) -> Value:
-    if kind == DATE and zones.current().is_utc:
+    if kind == DATE and converts_in_utc():
         return Value(function("current_date"), DATE)
     return converted(Value(function("now"), TIMESTAMPTZ), kind)
 
@@ -83,7 +84,7 @@ def clock_default(node: Node, kind: Type) -> Node | None:
     if node.key == "cast" and node.args["to"].value in (kind, kind.base):
         node = node.this.unnest()
     own = _CLOCKS.get(node.this) if node.key == "function" else None
-    if not own or kind.category not in ("time", "clock"):
+    if not own or node.this in LATER_CLOCKS or kind.category not in ("time", "clock"):
         return None
     if own == DATE:
         return function("current_date") if kind.category == "time" and not node.expressions else None
@@ -91,11 +92,19 @@ def clock_default(node: Node, kind: Type) -> Node | None:
     return function("now") if has_precision and (own != TIME or kind.base == TIME) else None
 
 
-def statement_time(inputs: Inputs) -> Value:
-    """Bind ``statement_timestamp()``. The catalog can store only the time of the transaction."""
-    if inputs.is_stored:
+def later_clock(name: str, inputs: Inputs) -> Value | None:
+    """Bind a function without arguments if it reads a later time than ``now()``."""
+    if name in LATER_CLOCKS and DEFERRED.get() == "default":
+        return Value(function(name), TIMESTAMPTZ)
+    if name != "statement_timestamp":
+        return None
+    if inputs.is_stored:  # Other definitions can read only the time of the transaction.
         return _now(TIMESTAMPTZ)
-    return cast(Node("placeholder", -1, inputs.derive(lambda *_: statement_start())), TIMESTAMPTZ)
+    return cast(Node("placeholder", -1, inputs.derive(_statement_start)), TIMESTAMPTZ)
+
+
+def _statement_start(_parameters: object, _session: object) -> object:
+    return statement_start()
 
 
 @rules.CALLS.on("date", "timestamptz")

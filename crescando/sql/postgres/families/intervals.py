@@ -13,8 +13,9 @@ from typing import Any
 from crescando.datatypes.temporal.interval_strings import parse_interval
 from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.errors import PostgresError
-from crescando.sql.postgres import overloads, rules, zones
+from crescando.sql.postgres import overloads, rules
 from crescando.sql.postgres.bound_values import LiteralSlot, Render, rendered, resolved
+from crescando.sql.postgres.deferral import converts_in_utc
 from crescando.sql.postgres.families.time_casts import CATEGORIES, TIME, session_zone, typed
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
@@ -125,7 +126,7 @@ def _shifted(start: Value, amount: Node) -> Value:
     kind = start.type.base
     if kind == TIME:
         return Value(function("shift_time", start.node, amount), kind)
-    is_zoned = kind == TIMESTAMPTZ and not zones.current().is_utc
+    is_zoned = kind == TIMESTAMPTZ and not converts_in_utc()
     found = parts(amount, merges_days=not is_zoned)
     if found is None or (is_zoned and any(found[:2])):
         zone = [session_zone().node] * (kind == TIMESTAMPTZ)
@@ -239,7 +240,7 @@ def _frame_offset(name: str, arguments: Sequence[Value], _call: rules.Call) -> V
         found = [function(each, amount) for each in ("months_of", "days_of", "micros_of")]
     elif sum(x.value * size for x, size in zip(found, _SIZES, strict=True) if x) < 0:
         raise PostgresError("22013", "invalid preceding or following size in window function")
-    if key.type.base == TIMESTAMPTZ and not zones.current().is_utc:
+    if key.type.base == TIMESTAMPTZ and not converts_in_utc():
         found = [None, None, _distance(key, amount, is_later=name == "later frame bound")]
     units = ("MONTH", "DAY", "MICROSECOND")
     amounts = [function("interval", x, literal(unit)) for x, unit in zip(found, units, strict=True) if x]

@@ -18,6 +18,7 @@ from crescando.datatypes.temporal.zones import zone_of
 from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import rules, zones
+from crescando.sql.postgres.deferral import conversion_zone, converts_in_utc
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.types import DATE, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
@@ -59,12 +60,14 @@ def typed(value: Value, kind: Type) -> Value:
 
 def _derived(inputs: Inputs, source: int | str, read: Callable[[str], Any], kind: Type) -> Value:
     """Return a value that the client reads from a parameter or a string at each execution."""
+    return cast(parameter(inputs, inputs.derive(partial(_read_source, source, read)), kind).node, kind)
 
-    def derive(parameters: list[Any], _session: object) -> Any:
-        given = source if isinstance(source, str) else parameters[source]
-        return None if given is None else read(given)
 
-    return cast(parameter(inputs, inputs.derive(derive), kind).node, kind)
+def _read_source(
+    source: int | str, read: Callable[[str], Any], parameters: list[Any], _session: object
+) -> Any:
+    given = source if isinstance(source, str) else parameters[source]
+    return None if given is None else read(given)
 
 
 # Zones
@@ -72,8 +75,8 @@ def _derived(inputs: Inputs, source: int | str, read: Callable[[str], Any], kind
 
 @rules.IMPLICIT.on("zone")
 def session_zone() -> Value:
-    """Return the definition of the session's zone."""
-    return Value(literal(zones.definition(CLOCK.get().zone)), TEXT)
+    """Return the definition of the zone of the session that evaluates the expression."""
+    return Value(literal(zones.definition(conversion_zone())), TEXT)
 
 
 def zone_named(name: Value, resolver: str = "time zone by name") -> Node:
@@ -119,7 +122,7 @@ def _at_time_zone(_name: str, arguments: Sequence[Value], _call: rules.Call) -> 
 def _cast(value: Value, kind: Type) -> Value | None:
     source = value.type.base
     if kind.category not in CATEGORIES:
-        if source == TIMESTAMPTZ and kind.category == "string" and not zones.current().is_utc:
+        if source == TIMESTAMPTZ and kind.category == "string" and not converts_in_utc():
             return converted(Value(function("local_string", value.node, session_zone().node), TEXT), kind)
         return None
     if kind.length:
@@ -135,7 +138,7 @@ def _cast(value: Value, kind: Type) -> Value | None:
     if kind == TIME and source in (TIMESTAMP, TIMESTAMPTZ, INTERVAL):
         node = function("micros_of", value.node) if source == INTERVAL else typed(value, TIMESTAMP).node
         return Value(function("time_of_day", node), kind)
-    if source.category == kind.category and TIMESTAMPTZ in (source, kind) and not zones.current().is_utc:
+    if source.category == kind.category and TIMESTAMPTZ in (source, kind) and not converts_in_utc():
         return converted(
             in_zone(converted(value, TIMESTAMP) if source == DATE else value, session_zone().node), kind
         )
@@ -155,7 +158,7 @@ def _parsed(value: Value, kind: Type) -> Value | None:
             return _derived(written.inputs, written.pinned(), parser(kind.oid), kind)
         if value.type != UNKNOWN:
             is_now = kind != INTERVAL and written.inputs.is_stored and written.text.lower() == "now"
-            if kind == TIMESTAMPTZ and CLOCK.get().zone == READERS_ZONE and not is_now:
+            if kind == TIMESTAMPTZ and conversion_zone() == READERS_ZONE and not is_now:
                 return None  # Only its reader knows the zone.
             return converted(Value(function("now"), TIMESTAMPTZ) if is_now else string(written), kind)
     elif value.parameter and value.type != UNKNOWN:
