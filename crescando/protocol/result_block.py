@@ -158,6 +158,25 @@ class TupleBlock(ResultBlock):
         return tuple([each.term.type for each in self._projections])
 
 
+class EmptyRowBlock(ResultBlock):
+    """Rows without columns, as ``SELECT FROM t`` returns them."""
+
+    __slots__ = ("_n_rows",)
+
+    def __init__(self, n_rows: int) -> None:
+        super().__init__((), ())
+        self._n_rows = n_rows
+
+    def __len__(self) -> int:
+        return self._n_rows
+
+    def rows(self, start: int, stop: int) -> list[Row]:
+        """See `ResultBlock.rows`."""
+        return [()] * (stop - start)
+
+    stored_rows = rows
+
+
 class GroupBlock:
     """The partial aggregates of several reads."""
 

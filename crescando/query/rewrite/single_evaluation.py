@@ -81,6 +81,8 @@ class _Place(NamedTuple):
     expression: Expr
     is_aggregated: bool = False
     guards: tuple[Expr, ...] = ()
+    position: int = 0
+    """That of `expression` in its operator, which can have the same object twice."""
 
 
 def _occurrences(query: plan.Query) -> Iterator[tuple[plan.Reference, _Place]]:
@@ -99,10 +101,10 @@ def _occurrences(query: plan.Query) -> Iterator[tuple[plan.Reference, _Place]]:
     for operator, level in levels:
         if operator is None:
             continue
-        for term in operator.terms():
+        for position, term in enumerate(operator.terms()):
             is_position = isinstance(term, plan.Reference) and isinstance(term.target, plan.Output)
             if not (is_position and isinstance(operator, plan.SortBy | plan.Distinct)):
-                yield from _references(term, _Place(level, term))
+                yield from _references(term, _Place(level, term, position=position))
 
 
 def _references(term: Expr, place: _Place) -> Iterator[tuple[plan.Reference, _Place]]:
@@ -248,7 +250,8 @@ def _repeated_calls(query: plan.Query, level: _Level) -> dict[object, Expr]:
 def _is_repeated(places: Sequence[_Place]) -> bool:
     first, *others = places
     if first.is_aggregated or any(
-        x.expression is not first.expression or x.level != first.level for x in others
+        x.expression is not first.expression or (x.level, x.position) != (first.level, first.position)
+        for x in others
     ):
         return True
     # `analytic.draws` shares the value within one expression, but one with a subquery can be split.

@@ -10,6 +10,11 @@ from crescando.sql.tree import WRITES, LockStrength, Node, RowLock, identifier
 _SIDES = ("left", "right", "full")
 _JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
 _LOCKS = ("for key share", "for share", "for no key update", "for update")
+_AFTER_CLAUSE = frozenset(
+    """, ) ; from into where group having window order limit offset fetch for union intersect except with on
+    using returning join inner cross natural full tablesample""".split()  # noqa: SIM905
+)
+"""What can follow a select list, an item of FROM or GROUP BY, and cannot begin an expression."""
 
 TEMPORARY = tuple(scope + word for scope in ("", "local ", "global ") for word in ("temp", "temporary"))
 
@@ -23,6 +28,10 @@ class QueryParser(CallParser):
     def query(self) -> Node:
         """Read a query."""
         return self.query_after(self.with_clause())
+
+    def data_statement(self) -> Node:
+        """Read a statement that can be the body of a WITH query."""
+        return self.query()
 
     def query_after(self, ctes: Node | None) -> Node:
         """Read the rest of a query, whose WITH clause has been read."""
@@ -54,11 +63,10 @@ class QueryParser(CallParser):
         hint = {"materialized": True, "not materialized": False}.get(
             self.accept("materialized", "not materialized")
         )
-        if self.key() == "(" and self.key(1) in WRITES:
+        if not self.is_postgres and self.key() == "(" and self.key(1) in WRITES:
             self.at += 1
-            what = "a write in WITH" if self.is_postgres else f"{self.key().upper()} inside another statement"
-            raise self.unsupported(what)
-        query = self.enclosed(self.query)
+            raise self.unsupported(f"{self.key().upper()} inside another statement")
+        query = self.enclosed(self.data_statement if self.is_postgres else self.query)
         node = Node("cte", this=query, alias=alias, materialized=hint)
         if self.is_postgres and self.key() == "search":
             node.args["search"] = self._search()
@@ -128,8 +136,8 @@ class QueryParser(CallParser):
         args = node.args
         if self.accept("distinct", "all") == "distinct":
             args["distinct"] = Node("distinct", on=self.row() if self.accept("on") else None)
-        is_empty = self.is_postgres and self.key() == "from" and self.key(-3) == "exists"
-        args["expressions"] = [Node("null")] if is_empty else self.listed(self.output)
+        is_empty = self.is_postgres and "distinct" not in args and self._ends_clause()
+        args["expressions"] = [] if is_empty else self.listed(self.output)
         if self.key() == "into":
             self.into(node)
         if self.accept("from"):
@@ -141,8 +149,27 @@ class QueryParser(CallParser):
         if self.key() in ("having", "window", "qualify"):
             args["having"] = self.clause("having")
             args["windows"] = self.listed(self._named_window) if self.accept("window") else None
-            args["qualify"] = None if self.is_postgres else self.clause("qualify")
+            args["qualify"] = self.clause("qualify")
         return node
+
+    def _ends_clause(self, ahead: int = 0) -> bool:
+        """Return whether a token follows a clause, instead of beginning an expression."""
+        if self.key(ahead) in ("left", "right"):
+            return self.key(ahead + 1) != "("
+        return self.key(ahead) in _AFTER_CLAUSE or self.peek(ahead).kind == "end"
+
+    def _is_qualify_clause(self) -> bool:
+        """Return whether QUALIFY begins a clause. In PostgreSQL, it can also be an alias with columns."""
+        if self.key() != "qualify" or self._ends_clause(1) or self.key(1) == "set":
+            return False
+        if self.key(1) != "(" or not self.is_name(2):
+            return True
+        is_list = self.key(3) in (",", ")") or (self.is_name(3) and self.key(3) != "between")
+        at, self.at = self.at, self.at + 2
+        self.at += self.find()
+        is_alias = is_list and (self._ends_clause(1) or self.key(1) == "qualify")
+        self.at = at
+        return not is_alias
 
     def into(self, select: Node) -> None:
         """Read the INTO clause of a SELECT."""
@@ -169,7 +196,7 @@ class QueryParser(CallParser):
             else:
                 name = self.identifier(is_label=self.is_postgres or self.key() == "default")
             node = Node("alias", this=node, alias=name)
-        elif self.is_name() and not self._is_window_clause():
+        elif self.is_name() and not self._is_window_clause() and not self._is_qualify_clause():
             node = Node("alias", this=node, alias=self.identifier())
         last = self.tokens[self.at - 1]
         node.source = self.text[start : last.start + len(last.text)]
@@ -188,7 +215,7 @@ class QueryParser(CallParser):
     def _group(self) -> Node:
         if self.key() == "distinct":
             raise self.unsupported("GROUP BY DISTINCT")
-        if self.accept("all") and not self.is_postgres and not self._begins_key():
+        if self.accept("all") and not self._begins_key():
             return Node("group", self.peek(-1).start, all=True)
         node = Node("group", expressions=self.listed(self._grouping))
         if self.key() == "with" and self.key(1) in ("rollup", "cube") and not self.is_postgres:
@@ -196,6 +223,11 @@ class QueryParser(CallParser):
         return node
 
     def _begins_key(self) -> bool:
+        """Return whether a key follows GROUP BY ALL, which makes ALL a noise word."""
+        if self.is_postgres:
+            after = self.key(2) if self.key(1) == "not" else self.key(1)
+            is_column = after in self.dialect.levels or (self.peek(1).kind == "operator" and after != "(")
+            return not self._ends_clause() and (is_column or not self._is_qualify_clause())
         is_operand = self.is_name() or self.peek().kind == "number" or self.key() == "("
         return is_operand and not self._is_window_clause()
 
@@ -223,9 +255,12 @@ class QueryParser(CallParser):
                 count = one if self.key() in ("row", "rows") else self.expression()
                 self.refuse("percent")
                 self.expect("rows", "row")
-                self.refuse("with ties")
-                self.expect("only")
                 args["limit"] = Node("limit", expression=count)
+                if self.is_postgres and self.accept("with ties"):
+                    args["limit"].args["with_ties"] = True
+                else:
+                    self.refuse("with ties")
+                    self.expect("only")
 
     def _locks(self) -> list[RowLock]:
         locks = []
@@ -343,7 +378,7 @@ class QueryParser(CallParser):
         is_other = (
             self._is_join() or self._is_window_clause() or (self.key(1) == "(" and "pivot" in self.key())
         )
-        if self.accept("as") or (self.is_name() and not is_other):
+        if self.accept("as") or (self.is_name() and not is_other and not self._is_qualify_clause()):
             is_call = self.is_postgres and node.key == "table" and node.this.key == "function"
             name = identifier(node.this.this) if is_call and self.key() == "(" else self.identifier()
             alias = node.args["alias"] = Node("tablealias", this=name)

@@ -30,6 +30,24 @@ Derivation = Callable[[list[Any], SystemSession | None], Any]
 
 _ABSENT = Node("absent")
 
+Skips = list[Callable[[list[Any]], bool]]
+"""Tests of the parameter values, each of which can make one use of a derived parameter unreachable."""
+
+
+class _DerivedParameter(NamedTuple):
+    """A `Derivation` that yields NULL, and so cannot fail, if all its uses are unreachable."""
+
+    number: int
+    derivation: Derivation
+    uses: list[Skips]
+
+    def value(self, parameters: list[Any], session: SystemSession | None) -> Any:
+        """See `Derivation`."""
+        for skips in self.uses:
+            if not (skips and any(is_skipped(parameters) for is_skipped in skips)):
+                return self.derivation(parameters, session)
+        return None
+
 
 @dataclass
 class Inputs:
@@ -38,6 +56,8 @@ class Inputs:
     parameters: dict[int, Type]
     n_parameters: int = 0
     derived: list[Derivation] = field(default_factory=list)
+    derived_uses: list[Skips] = field(default_factory=list)
+    """One entry for each call of `derive`."""
     pinned: set[int] = field(default_factory=set)
     """The offsets of the literals on whose values the tree depends."""
     positions: set[int] = field(default_factory=set)
@@ -54,13 +74,24 @@ class Inputs:
     """The offsets of the literals that `is_same` has compared. Those with one spelling must remain equal."""
     conversions: list[Node] = field(default_factory=list)
     """The expressions that read a constant string as another type."""
-    guarded: list[tuple[int, Node, int]] = field(default_factory=list)
-    """For each parameter that `branches` has derived: its source, when it is NULL, and its index."""
+    guards: list[Node] = field(default_factory=list)
+    """The distinct conditions under which the parameters that `branches` has derived are NULL."""
+    _by_derivation: dict[object, _DerivedParameter] = field(default_factory=dict)
 
     def derive(self, derivation: Derivation) -> int:
-        """Add a parameter that is computed from the others or from the session, and return its index."""
-        self.derived.append(derivation)
-        return self.n_parameters + len(self.derived) - 1
+        """Return the index of a parameter that is computed from the others or from the session.
+
+        Equal functions, and partial ones with equal arguments, share a parameter. An output thus matches its
+        copy in GROUP BY.
+        """
+        key = (derivation.func, derivation.args) if isinstance(derivation, partial) else derivation
+        if (found := self._by_derivation.get(key)) is None:
+            number = self.n_parameters + len(self.derived)
+            found = self._by_derivation[key] = _DerivedParameter(number, derivation, [])
+            self.derived.append(found.value)
+        found.uses.append([])
+        self.derived_uses.append(found.uses[-1])
+        return found.number
 
 
 class LiteralSlot(Struct, frozen=True, eq=False):

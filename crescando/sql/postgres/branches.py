@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import rules
-from crescando.sql.postgres.bound_values import Derivation, Inputs, LiteralSlot, Value, is_same, rendered
+from crescando.sql.postgres.bound_values import Inputs, LiteralSlot, Value, is_same, rendered
 from crescando.sql.postgres.known_values import Inexact, known_value
 from crescando.sql.postgres.stages import mapped
 from crescando.sql.postgres.types import BOOL, FLOAT4, FLOAT8, RECORD, TIMESTAMPTZ, UNKNOWN, Type
@@ -39,7 +39,7 @@ _RANKINGS = ("ts_rank", "ts_rank_cd", "similarity", "word_similarity")
 class ConditionalOperand:
     """An operand that has been bound, or whose `error` awaits the conditions that could skip it.
 
-    The last three fields are what binding it has added to those lists of the `Inputs`.
+    The last three fields are what binding it has added to `Inputs.derived_uses`, `checks` and `conversions`.
     """
 
     node: Node
@@ -162,7 +162,7 @@ def _settle(
     for each in literals:
         each.pinned()
     for index in branch.derived:
-        inputs.derived[index] = partial(_derived_unless, skip, inputs.derived[index])
+        inputs.derived_uses[index].append(partial(_holds, skip))
     for index in branch.checks:
         inputs.checks[index] = partial(_checked_unless, skip, inputs.checks[index])
     error = branch.error or _invalid_literal(branch.conversions)
@@ -194,21 +194,21 @@ def _guarded(skip: Node, inputs: Inputs, node: Node) -> Node:
     if node.key != "placeholder" or node.value < 0:
         return mapped(node, partial(_guarded, skip, inputs))
     # Equal expressions must stay equal, so that an output matches its copy in GROUP BY.
-    for source, condition, index in inputs.guarded:
-        if source == node.value and is_same(condition, skip):
-            return Node("placeholder", -1, index)
-    source = node.value
-    index = inputs.derive(partial(_derived_unless, skip, lambda parameters, _: parameters[source]))
-    inputs.guarded.append((source, skip, index))
-    return Node("placeholder", -1, index)
+    if (guard := next((each for each in inputs.guards if is_same(each, skip)), None)) is None:
+        inputs.guards.append(guard := skip)
+    return Node("placeholder", -1, inputs.derive(partial(_parameter_unless, guard, node.value)))
 
 
-def _derived_unless(skip: Node, derive: Derivation, parameters: list[Any], session: Any) -> Any:
-    return None if known_value(skip, parameters).value is True else derive(parameters, session)
+def _holds(test: Node, parameters: list[Any]) -> bool:
+    return known_value(test, parameters).value is True
+
+
+def _parameter_unless(skip: Node, index: int, parameters: list[Any], _session: object) -> Any:
+    return None if _holds(skip, parameters) else parameters[index]
 
 
 def _checked_unless(skip: Node, check: Callable[[list[Any]], None], parameters: list[Any]) -> None:
-    if known_value(skip, parameters).value is not True:
+    if not _holds(skip, parameters):
         check(parameters)
         return
     with suppress(PostgresError):  # It may also convert a parameter that the tree still has.

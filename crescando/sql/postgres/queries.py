@@ -11,10 +11,12 @@ from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import meanings, row_addresses, rows, rules, sequences
+from crescando.sql.postgres.any_case import respelled
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
 from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
+from crescando.sql.postgres.output_aliases import SelectScope
 from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
@@ -30,14 +32,16 @@ from crescando.sql.postgres.scope import (
     selected_from,
 )
 from crescando.sql.postgres.source_domains import common_domain
-from crescando.sql.postgres.sources import Sources, has_late_sets, renamed
+from crescando.sql.postgres.sources import Sources, group_items, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
+    has_aggregate,
     with_determined_keys,
     with_early_values,
     with_late_calls,
     with_late_sets,
     with_matching_keys,
 )
+from crescando.sql.postgres.ties import has_ties, with_ties
 from crescando.sql.postgres.traversal import Traversal
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import (
@@ -62,6 +66,9 @@ from crescando.sql.tree import (
 )
 
 UNNAMED = "?column?"
+
+_FILLER = Node("alias", this=literal(True), alias=identifier(UNNAMED))
+"""The output of a query without columns, since the store needs one."""
 
 
 class _Select(BoundQuery):
@@ -101,13 +108,12 @@ class SelectBinder(Sources):
                 body = _enclosed(body, level)
         scope = self.scope = body.scope or level
         lock = node.value and _with_labels(node.value, scope)
-        clauses["order"] = self._sort_clause(node.args.get("order"), body)
+        keeps_ties = has_ties(node)
+        clauses["order"] = self._sort_clause(node.args.get("order"), body, keeps_ties=keeps_ties)
         clauses |= {word: self._limit(node.args.get(word)) for word in ("limit", "offset")}
         self.scope = outer
 
-        def build(outputs: Sequence[Value]) -> Node:
-            tree = body.build(outputs)
-            tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
+        def staged(outputs: Sequence[Value], tree: Node) -> Node:
             if node.key != "select" or not isinstance(body, _Select):
                 return tree
             if scope.argument_mark:
@@ -115,6 +121,15 @@ class SelectBinder(Sources):
             else:
                 tree = _with_groups(body, scope, [each.node for each in outputs], tree)
             return with_late_sets(tree) if has_late_sets(node, scope) else tree
+
+        def build(outputs: Sequence[Value]) -> Node:
+            tree = body.build(outputs)
+            tree = Node(tree.key, node.start, lock, **tree.args, **{x: y for x, y in clauses.items() if y})
+            if tree.key == "select" and not outputs:
+                tree.args["expressions"] = [_FILLER]
+            if keeps_ties and clauses["limit"]:
+                return with_ties(tree, [each.name for each in outputs] or [UNNAMED], partial(staged, outputs))
+            return staged(outputs, tree)
 
         outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
         return replace(body, outputs=outputs, build=build)
@@ -188,7 +203,7 @@ class SelectBinder(Sources):
             inner = self.query(node.this)
             return replace(inner, build=lambda outputs: Node("subquery", this=inner.build(outputs)))
         outer = self.scope
-        self.scope = Scope(outer, is_query=True)
+        self.scope = SelectScope(outer, is_query=True)
         query = self._values(node) if node.key == "values" else self._select(node)
         self.scope = outer
         return query
@@ -221,9 +236,9 @@ class SelectBinder(Sources):
         scope = self.scope
         scope.windows = args.get("windows") or ()
         if "group" in args:
-            scope.keys = self._written_keys(args["group"].expressions, node)
+            scope.keys = self._written_keys(group_items(node), node)
         outputs, stars = self.outputs(node.expressions)
-        if scope.carried:
+        if scope.carried or not all(scope.tables.values()):  # A star would select the additional columns.
             stars = ()
         elif any(star.table and star.table not in scope.labels.values() for _, star, _ in stars):
             stars = ()  # The enclosing query may move its items into a stage.
@@ -247,7 +262,7 @@ class SelectBinder(Sources):
             final = [replace(each, node=regrouped(each.node, documents, others)) for each in final]
             late = {
                 x: regrouped(bound[x], documents, others)
-                for x in ("distinct", "having", "windows")
+                for x in ("distinct", "having", "windows", "qualify")
                 if x in bound
             }
             return Node("select", expressions=select_list(final), **clauses | late)
@@ -272,15 +287,13 @@ class SelectBinder(Sources):
                 bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         if "where" in args:
             bound["where"] = self._row_filter(args["where"])
-        if "group" in args:
+        if "group" in args and (items := self._group_items(args["group"], outputs)):
             query.is_grouped = True
-            bound["group"] = Node(
-                "group", expressions=[self._group_key(x, query, node) for x in args["group"].expressions]
-            )
+            bound["group"] = Node("group", expressions=[self._group_key(x, query, node) for x in items])
         if args.get("windows"):
             bound["windows"] = list(map(self.window, args["windows"]))
-        if args.get("having"):
-            bound["having"] = self.clause(args["having"])
+        for word in filter(args.get, ("having", "qualify")):
+            bound[word] = self.clause(args[word])
         if self.scope.is_recursive_term and self.scope.has_aggregate:
             message = "aggregate functions are not allowed in a recursive query's recursive term"
             raise PostgresError("42P19", message, position=position_of(node))
@@ -307,12 +320,13 @@ class SelectBinder(Sources):
         return len(aliases) == 1 and aliases[0] not in scope.optional and not self.inputs.is_stored
 
     def clause(self, node: Node | None) -> Node | None:
-        """Bind a WHERE or HAVING clause."""
+        """Bind a WHERE, HAVING or QUALIFY clause."""
         return node and Node(node.key, this=self.condition(node.this, node.key.upper()))
 
     def outputs(self, nodes: Sequence[Node]) -> tuple[list[Value], Stars]:
         """Bind a select list."""
-        outputs: list[Value] = []
+        own = self.scope if isinstance(self.scope, SelectScope) else SelectScope()
+        outputs = own.outputs
         stars, fields = [], list[Value]()
         for node in nodes:
             if node.key == "fields" and (self.frame or not self.inputs.is_stored):
@@ -328,6 +342,8 @@ class SelectBinder(Sources):
                     name, fields = value.name, fields + others
                 elif value.type == RECORD:
                     value = scalar(value)
+                if node.key == "alias":
+                    own.aliases.setdefault(name, []).append((len(outputs), node.this))
                 outputs.append(replace(value, name=name or UNNAMED))
                 continue
             alias, position = self.scope.qualifier(node), position_of(node)
@@ -335,7 +351,7 @@ class SelectBinder(Sources):
             columns = owner.tables[alias] if alias else owner.columns
             if carried := {(each.node.table, each.node.name) for each in owner.carried}:
                 columns = [each for each in columns if (each.node.table, each.node.name) not in carried]
-            if not columns:
+            if not owner.tables:
                 raise PostgresError(
                     "42601", "SELECT * with no tables specified is not valid", position=position
                 )
@@ -344,7 +360,8 @@ class SelectBinder(Sources):
             outputs += columns
             if self.collation:
                 self.collations_used |= meanings.collations_needed(columns)
-        return outputs + fields, stars
+        outputs += fields
+        return outputs, stars
 
     def _fields(self, node: Node) -> Sequence[Value]:
         """Bind ``(row).*``."""
@@ -363,6 +380,15 @@ class SelectBinder(Sources):
             else:
                 keys.append(self._grouped(each, select.expressions).unalias().unnest())
         return keys
+
+    def _group_items(self, group: Node, outputs: Sequence[Value]) -> Sequence[Node]:
+        """Return the items of GROUP BY. ALL stands for the outputs without aggregates and windows."""
+        if not group.args.get("all"):
+            return group.expressions
+        keys = [
+            Node("number", -1, str(n)) for n, x in enumerate(outputs, 1) if not has_aggregate(_node_of(x))
+        ]
+        return keys if keys or self.scope.has_aggregate else [Node("tuple")]
 
     def _group_key(self, node: Node, query: _Select, select: Node) -> Node:
         node = node.unnest()
@@ -407,7 +433,7 @@ class SelectBinder(Sources):
             outputs = [_node_of(each) for each in query.outputs]
             is_correlated = any(is_same(own, each) for each in _columns_of_subqueries(outputs))
             # These clauses are not bound yet, so only the name can be compared.
-            later = filter(None, map(select.args.get, ("having", "order")))
+            later = filter(None, map(select.args.get, ("having", "qualify", "order")))
             is_correlated |= any(each.name == own.name for each in _columns_of_subqueries(later))
             if is_correlated or own.name in self.scope.primary_keys.get(own.table, ()):
                 over = Node("window", 0, partition_by=[key], order=None)
@@ -429,7 +455,11 @@ class SelectBinder(Sources):
         elif constant.key in ("number", "string"):
             raise PostgresError("42601", f"non-integer constant in {clause}", position=position_of(node))
         elif node.key == "column" and not node.table:
-            named = [n for n, x in enumerate(outputs, 1) if x.name == node.name]
+            name = node.name
+            is_exact = any(each.name == name for each in (*outputs, *self.scope.columns))
+            if not (is_exact or (clause == "GROUP BY" and self.scope.respelled_column("", name, 0))):
+                name = respelled(name, (each.name for each in outputs), position_of(node)) or name
+            named = [n for n, x in enumerate(outputs, 1) if x.name == name]
             if not all(_is_one_output(outputs[n - 1].node, outputs[named[0] - 1].node) for n in named):
                 message = f'{clause} "{node.name}" is ambiguous'
                 raise PostgresError("42702", message, position=position_of(node))
@@ -440,25 +470,29 @@ class SelectBinder(Sources):
             query.keys.add(found - 1)
         return found
 
-    def _sort_value(self, node: Node, query: BoundQuery) -> Value:
+    def _sort_value(self, node: Node, query: BoundQuery, *, must_be_output: bool = False) -> Value:
         outputs = query.outputs
         if index := self._output_position(node, query, "ORDER BY"):
             output = self.as_collated(outputs[index - 1], node)
         else:
             value = scalar(self.expression(node))
             if not (index := _position_of_equal(value, query)):
+                if must_be_output and not any(is_same(value.node, _node_of(each)) for each in outputs):
+                    message = "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
+                    raise PostgresError("42P10", message, position=position_of(node))
                 return _key(value)
             output = replace(outputs[index - 1], meaning=value.meaning)
         if (output.type.category == "array" or _has_key(output)) and query.scope:
             return scalar(output)  # It sorts by a key that is computed from it.
         return replace(output, node=literal(index))
 
-    def _sort_clause(self, node: Node | None, query: BoundQuery) -> Node | None:
+    def _sort_clause(self, node: Node | None, query: BoundQuery, *, keeps_ties: bool) -> Node | None:
         if node is None:
             return None
         keys = []
         for each in node.expressions:
-            value = self._sort_value(each.this, query)
+            # `with_ties` selects the keys, so the store could not tell that DISTINCT lacks them.
+            value = self._sort_value(each.this, query, must_be_output=keeps_ties and query.is_distinct)
             keys.append(
                 self.sort_key(value, each, has_nulls=not value.is_required or self.scope.has_null_rows)
             )

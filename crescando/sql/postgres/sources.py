@@ -37,7 +37,7 @@ from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
 from crescando.sql.search_path import Name
-from crescando.sql.tree import Node, binary, column, connected, function, identifier, literal, table_alias
+from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
 
 
 class Sources(CallBinder, ABC):
@@ -75,13 +75,13 @@ class Sources(CallBinder, ABC):
         cases = (x for each in select.expressions for x in each.walk(_is_subquery) if x.key == "case")
         if set_calls(select.expressions) and set_calls(list(cases)):
             raise PostgresError("0A000", "set-returning functions are not allowed in CASE")
-        if group := select.args.get("group"):
-            calls = set_calls([self._grouped(each, select.expressions) for each in group.expressions])
+        if select.args.get("group"):
+            calls = set_calls([self._grouped(each, select.expressions) for each in group_items(select)])
         elif has_late_sets(select, self.scope) and not _may_sort_by_set(select):
             return []
         else:
             calls = [x for outer in set_calls(select.expressions) for x in set_calls(outer.expressions)]
-            if any(x.key == "function" and functions.is_aggregate(x.this) for y in calls for x in y.walk()):
+            if any(map(_has_aggregate, calls)):
                 return []
         items = []
         for _, level in groupby(sorted(calls, key=_depth), _depth):
@@ -137,24 +137,21 @@ class Sources(CallBinder, ABC):
         if twice := next((each for each in names if names.count(each) > 1), None):
             raise PostgresError("42701", f'column name "{twice}" appears more than once in USING clause')
         merged = [_merged(pair, args["side"]) for pair in pairs]
+        in_left, in_right = ({pair[side].name for pair in pairs} for side in (0, 1))
+        others = [x for x in left if x.name not in in_left] + [x for x in right if x.name not in in_right]
         if self.source:
             pairs = [self.source.operator("=", *pair) for pair in pairs]
         self.collations_used |= meanings.collations_needed(merged)
         join.args.pop("using", None)
-        join.args.update(
-            on=connected("and", [_equated(*pair) for pair in pairs] or [literal(True)]), method=""
-        )
-        scope.columns[first:] = merged + [x for x in left + right if x.name not in names]
+        tests = [operators.compared(a, "=", b).node for a, b in pairs]
+        join.args.update(on=connected("and", tests or [literal(True)]), method="")
+        scope.columns[first:] = merged + others
         return join
 
     def _on(self, node: Node, first: int) -> Node:
-        """Bind a join condition. Columns before `first` are a last resort, which 0.2.0 has allowed."""
+        """Bind a join condition, which cannot name the columns before `first`."""
         scope, columns = self.scope, self.scope.columns
-        if first:
-            nearer = {
-                x.name for each in (columns[first:], *(x.columns for x in scope.levels()[1:])) for x in each
-            }
-            scope.columns = [x for x in columns[:first] if x.name not in nearer] + columns[first:]
+        scope.columns = columns[first:]
         condition, scope.columns = self.condition(node, "JOIN/ON"), columns
         return condition
 
@@ -215,12 +212,9 @@ class Sources(CallBinder, ABC):
     def _relation(self, node: Node, *, has_alias: bool) -> tuple[str, Node, Sequence[Value]]:
         """Resolve a name to a WITH query, or else a table, or else a system relation, with its label."""
         name, names = Name.of(node), self.names
-        if not name.schema and (own := self.scope.with_query(name.local)):
+        if not name.schema and (own := self.scope.with_query(name.local)) is not None:
             return name.local, Node("table", this=node.this), own
         if found := names.relation(name):
-            has_own_path = self.source and "search_path" in self.source.setters
-            if has_own_path and not name.schema and found.namespace in names.path.fallback:
-                raise missing_relation(name)  # Only a session's path implies public.
             label = name.local if has_alias else self.scope.label(found)
             if found.kind == "sequence":
                 return label, *sequence_row(found.stored_name)
@@ -268,7 +262,7 @@ class Sources(CallBinder, ABC):
     def _is_partitioned(self, node: Node) -> bool:
         """Return whether a name is that of a followed table whose rows all belong to its partitions."""
         name = Name.of(node)
-        if not name.schema and self.scope.with_query(name.local):
+        if not name.schema and self.scope.with_query(name.local) is not None:
             return False
         found = self.names.relation(name)
         return (
@@ -407,6 +401,18 @@ def set_calls(nodes: Sequence[Node]) -> list[Node]:
     return [each for each in parts if each.key == "function" and each.this in rules.SETS]
 
 
+def _has_aggregate(node: Node) -> bool:
+    return any(each.key == "function" and functions.is_aggregate(each.this) for each in node.walk())
+
+
+def group_items(select: Node) -> Sequence[Node]:
+    """Return the items of GROUP BY as they are written, or the outputs for which ALL may stand."""
+    group: Node = select.args["group"]
+    if group.args.get("all"):
+        return [each.unalias() for each in select.expressions if not _has_aggregate(each)]
+    return group.expressions
+
+
 def _depth(call: Node) -> int:
     """Return how deeply set-returning functions are nested in a call."""
     depth, level = 0, [call]
@@ -436,13 +442,6 @@ def _may_sort_by_set(select: Node) -> bool:
             if str(position) in positions or (output.alias or call.name) in names:
                 return True
     return bool(set_calls(keys))
-
-
-def _equated(a: Value, b: Value) -> Node:
-    """Return the condition for a column of USING."""
-    if a.type.name == "json":  # It has no operator, but release 0.3.0 accepted a join on it.
-        return binary(a.node, "=", b.node)
-    return operators.compared(a, "=", b).node
 
 
 def _merged(pair: Sequence[Value], side: str) -> Value:

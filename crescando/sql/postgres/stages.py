@@ -39,9 +39,11 @@ _JUNCTIONS = ("and", "or", "between", "in", "nullsafeeq")
 _ROW_READERS = ("from", "join", "lateral", "cte", "subquery", *SET_OPERATIONS)
 """The nodes whose subqueries are no expressions."""
 
-_CLAUSES = ("distinct", "where", "window", "order", "ordered")
+_CLAUSES = ("distinct", "where", "qualify", "window", "order", "ordered")
 
 _GROUPING = ("from_", "joins", "where", "group")
+
+_ON_GROUPS = ("having", "qualify", "distinct", "order")
 
 
 class SubqueryStage:
@@ -201,7 +203,7 @@ def with_matching_keys(select: Node) -> Node:
         found = [value for part, value in extracted.items() if is_same(node, part)]
         if found and not _reads_only(node, keys):
             return found[0]
-        copy = mapped(node, lambda child: matched(child, node.key in ("and", "or", "having")))
+        copy = mapped(node, lambda child: matched(child, node.key in ("and", "or", "having", "qualify")))
         return node if children_of(copy) == children_of(node) else copy  # Volatile calls keep their identity.
 
     def extended(item: Node, parent: Node) -> list[Node]:
@@ -213,7 +215,7 @@ def with_matching_keys(select: Node) -> Node:
             return [Node("tuple", expressions=[item, *added])]
         return [item, *added]
 
-    above = [*select.expressions, *map(select.args.get, ("having", "distinct", "order"))]
+    above = [*select.expressions, *map(select.args.get, _ON_GROUPS)]
     above += select.args.get("windows", ())
     result = mapped(select, lambda child: matched(child, False) if child in above else child)
     [result.args["group"]] = extended(group, select)
@@ -513,7 +515,7 @@ def _in_every_set(item: Node) -> set[tuple[str, str]]:
 def with_determined_keys(select: Node, scope: Scope, outputs: Sequence[Node]) -> Node:
     """Also group by the columns of `Scope.source_keyed` that the groups need and their keys determine."""
     labels, group = scope.source_keyed.intersection(_determined(select, scope)), select.args["group"]
-    clauses = [*outputs, *filter(None, map(select.args.get, ("having", "distinct", "order")))]
+    clauses = [*outputs, *filter(None, map(select.args.get, _ON_GROUPS))]
     clauses += select.args.get("windows", ())
 
     def per_group(node: Node) -> list[Node]:
@@ -542,6 +544,11 @@ def _named(node: Node, name: str) -> Node:
 
 def _is_aggregate(node: Node) -> bool:
     return node.key == "function" and node.this in SIGNATURES
+
+
+def has_aggregate(node: Node) -> bool:
+    """Return whether an expression calls an aggregate or a window function outside its subqueries."""
+    return node.key not in QUERIES and any(map(_is_aggregate, {node, *_own_parts([node])}))
 
 
 def _is_set_operand(child: Node, parent: Node) -> bool:

@@ -13,7 +13,9 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.lexer import NAME_BYTES_MAX
 from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.output_aliases import SelectScope
 from crescando.sql.postgres.scope import FIELD, BoundQuery, Stars
+from crescando.sql.postgres.shared_draws import is_volatile
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.values import Value
@@ -74,11 +76,20 @@ class Tracer(StatementBinder):
     def expression(self, node: Node) -> Value:
         """See `ScalarBinder.expression`."""
         value = self.values[node] = super().expression(node)
-        if node.key == "column":
+        if output := self._aliased_output(node):
+            if not is_volatile(value.node):  # A copy of such an output would have another value.
+                node.key, node.args = "paren", {"this": output}
+        elif node.key == "column":
             self.references[node] = self._reference(node, value)
         elif node.key == "function":
             self._trace_arguments(node)
         return value
+
+    def _aliased_output(self, node: Node) -> Node | None:
+        """Return the output whose alias a bound node is. PostgreSQL needs the expression in its place."""
+        if node.key != "column" or node.table or not isinstance(self.scope, SelectScope):
+            return None
+        return self.scope.substituted.get(node.name)
 
     def _trace_arguments(self, call: Node) -> None:
         """Bind the arguments that the binder has copied, or has recognized from an equal call."""
@@ -99,6 +110,11 @@ class Tracer(StatementBinder):
             self.stars[node] = [(each, self._templates[each.node.this]) for each in columns]
         return outputs, stars
 
+    def _group_items(self, group: Node, outputs: Sequence[Value]) -> Sequence[Node]:
+        items = super()._group_items(group, outputs)
+        group.args = {"expressions": list(items) or [Node("tuple")]}
+        return items
+
     def _output_position(self, node: Node, query: BoundQuery, clause: str) -> int:
         if position := super()._output_position(node, query, clause):
             self.positions[node.unnest()] = position
@@ -111,7 +127,7 @@ class Tracer(StatementBinder):
                 return super()._item(node)
             source = Node("from", this=inner.this)
             inner.args["this"] = Node("select", expressions=[Node("star")], from_=source)
-        is_named = inner.this.key == "identifier" and (inner.db or not scope.with_query(inner.name))
+        is_named = inner.this.key == "identifier" and (inner.db or scope.with_query(inner.name) is None)
         table = self.names.relation(Name.of(inner)) if is_named else None
         bound = super()._item(node)
         if inner.this.key == "function":

@@ -39,7 +39,7 @@ def _tables(select: Node) -> Iterator[tuple[str, set[str], set[str]]]:
         is_aggregate = node.key == "function" and node.this in SIGNATURES and not node.args.get("over")
         return is_aggregate or any(map(node.equals, keys))
 
-    clauses = *outputs.values(), select.args.get("having"), select.args.get("order")
+    clauses = *outputs.values(), *map(select.args.get, ("having", "qualify", "order"))
     used = [node for each in clauses if each for node in each.walk(is_grouped)]
     for table in (each for each in select.walk() if each.key == "table"):
         grouped = _names(keys, table)

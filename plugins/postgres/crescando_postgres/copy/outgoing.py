@@ -13,6 +13,7 @@ from crescando import Answer
 from crescando.sql.parser.copy import Copy
 from crescando_postgres import messages
 from crescando_postgres.copy.splitting import BINARY_SIGNATURE
+from crescando_postgres.errors import PgError
 from crescando_postgres.types import ResultField, vectors
 from crescando_postgres.types.styles import Styles, styled
 
@@ -31,6 +32,10 @@ class CopyOut:
     def __init__(
         self, copy: Copy, fields: Sequence[ResultField], *, zone: str = "", styles: Styles | None = None
     ) -> None:
+        if len(fields) == 0:
+            raise PgError(
+                "0A000", "COPY of a query without columns is not supported", hint="Select a column."
+            )
         self._copy, self._fields, self._zone, self._styles = copy, fields, zone, styles
         self._is_quoted = copy.forced("force_quote", [field.name for field in fields])
         self.n_rows = 0

@@ -592,7 +592,9 @@ class Session:
     async def _fix_rows(self, portal: Portal) -> None:
         """Run a named portal's query at once, so that it does not see the statements before its Execute."""
         translated = portal.plan.translated
-        if translated.kind == "query" and not (translated.is_locking or translated.reads_session):
+        if translated.kind == "query" and not (
+            translated.is_locking or translated.reads_session or translated.is_write
+        ):
             self._start_timer()
             replan = None if portal.source is None else partial(self._replan, portal)
             began_s = perf_counter()

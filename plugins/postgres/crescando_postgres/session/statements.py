@@ -29,6 +29,15 @@ Fields = tuple[ResultField, ...]
 Rows = crescando.Answer | Sequence[Sequence[Any]]
 
 
+class _NoFields(tuple[ResultField, ...]):
+    """The fields of ``SELECT FROM t``. They are true, since false ones mean a statement without rows."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        return True
+
+
 class Plan:
     """A statement translated for one version of the schemas, one zone and one search path.
 
@@ -51,6 +60,8 @@ class Plan:
     def __init__(self, text: str, schemas: Schemas, translated: Translated, command: Command | None) -> None:
         self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
         self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
+        if translated.kind == "query" and not self.fields:
+            self.fields = _NoFields()
         self.is_prepared, (_, self.zone, _, self.path) = False, CLOCK.get()
         self.sources = sources_read(schemas, translated.used.values())
 

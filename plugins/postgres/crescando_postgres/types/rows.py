@@ -48,6 +48,8 @@ def data_rows(
 
     As in a Bind message, `formats` is empty for text, or has one code for all fields, or one for each.
     """
+    if len(fields) == 0:  # The answer still has a column.
+        return _header(b"D", 6, 0) * len(range(len(answer))[start:stop])
     stored = None if is_reversed else stored_columns(answer, start, stop)
     if stored and (encoded := compiled_rows(stored, fields, formats, zone)):
         return encoded
@@ -67,7 +69,7 @@ def data_rows(
 
 
 def _repays_columns(n_rows: int, fields: Sequence[ResultField]) -> bool:
-    if n_rows * _SLOW_FACTOR < VECTOR_ROWS_MIN or not fields:
+    if n_rows * _SLOW_FACTOR < VECTOR_ROWS_MIN:
         return False
     return n_rows >= VECTOR_ROWS_MIN or any(each.oid in _SLOW_TYPES for each in fields)
 
