@@ -17,7 +17,7 @@ from crescando.catalog.names import PUBLIC, resolve_name
 from crescando.catalog.namespaces import namespaces_of
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
-from crescando.cli.pg_dumps import ON_SEQUENCE, SKIPPED, depends_on_dialect, is_pg_dump
+from crescando.cli.pg_dumps import ON_SEQUENCE, OWNER_CHANGE, SKIPPED, depends_on_dialect, is_pg_dump
 from crescando.cli.progress import StatementBar
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sequences import ScriptSequences
@@ -178,7 +178,7 @@ class Interpreter:
         return self._is_pg_dump if self.dialect is None else self.dialect == POSTGRES
 
     def _run(self, statement: str) -> Any:
-        if SKIPPED.fullmatch(statement):
+        if SKIPPED.fullmatch(statement) or (self._is_pg_dump and OWNER_CHANGE.fullmatch(statement)):
             return None
         if self._is_postgres and self._is_pg_dump:
             return (self._run_on_sequence if ON_SEQUENCE.match(statement) else self._run_dumped)(statement)

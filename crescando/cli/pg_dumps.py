@@ -7,6 +7,8 @@ import re
 from crescando.sql.lexicon import OPAQUE
 
 SKIPPED = re.compile(r"(?is)select\s+(?:pg_catalog\.)?set_config\('search_path',\s*'(?:public)?',\s*false\)")
+OWNER_CHANGE = re.compile(r'(?is)alter\s.*\sowner\s+to\s+(?:\w+|"(?:[^"]|"")+")')
+"""A dump's roles are not loaded, so its objects get the store's default owner."""
 ON_SEQUENCE = re.compile(r"(?i)(?:create|alter|drop)\s+sequence\s|select\s+(?:pg_catalog\.)?setval\(")
 
 _DUMP = re.compile(

@@ -45,7 +45,7 @@ def _found(
     ref: ConstraintRef, defers: bool | None, catalog: Catalog, path: SearchPath
 ) -> list[ConstraintName]:
     """Return the constraints with a name, in the first schema that has any."""
-    searched = [path.namespace(ref.schema)] if ref.schema else path.listed(implicit=True) + path.fallback
+    searched = [path.namespace(ref.schema)] if ref.schema else path.listed(implicit=True)
     if ref.schema and not path.has(searched[0], catalog):
         raise StatementError(f'schema "{ref.schema}" does not exist', sqlstate="3F000")
     for namespace in searched:

@@ -29,8 +29,6 @@ DEFAULT_SETTING = '"$user", public'
 TEMPORARY = "pg_temp"
 """Stands for the session's own temporary schema."""
 
-_IMPLY_PUBLIC = frozenset({SCHEMA, "$user", "pg_catalog", TEMPORARY, ""})
-
 
 def split_names(string: str, separator: str) -> list[str] | None:
     """Return the identifiers of a list, or None if it is malformed."""
@@ -45,9 +43,6 @@ def split_names(string: str, separator: str) -> list[str] | None:
 
 def setting_of(items: Sequence[str]) -> str:
     """Return the value that ``SET search_path`` assigns. Each of its items is one name."""
-    names = split_names(", ".join(items), ",")
-    if names and _IMPLY_PUBLIC.issuperset(names):  # 0.2.0 also took a list in one string.
-        items = names
     return ", ".join(x if re.fullmatch("[a-z_][a-z0-9_]*", x) else quoted(x) for x in items)
 
 
@@ -134,12 +129,6 @@ class SearchPath(Struct, frozen=True, cache_hash=True):
     def current_schemas(self, catalog: Container[str], *, implicit: bool = False) -> list[str]:
         """Return the value of ``current_schemas()``."""
         return [each.schema for each in self.listed(implicit=implicit) if self.has(each, catalog)]
-
-    @property
-    def fallback(self) -> list[Namespace]:
-        """``public``, if the path is one of those that meant it in 0.2.0, such as an empty one."""
-        is_implied = SCHEMA not in self.items and _IMPLY_PUBLIC.issuperset(map(str.lower, self.items))
-        return [Namespace(self.database)] * is_implied
 
 
 @lru_cache(maxsize=1024)

@@ -36,6 +36,7 @@ DEFINITIONS = frozenset(
         "set comment",
         "owner",
         "create extension",
+        "drop extension",
         "analyze",
         "vacuum",
         "reindex",

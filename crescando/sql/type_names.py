@@ -18,6 +18,18 @@ _DECLARED = {
 }
 """The spellings that are recorded even without a length."""
 
+_UNSIGNED = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
+
+
+def type_named(word: str) -> DataType | None:
+    """Return the type that a word means without arguments, unless it is a decimal or no type."""
+    return None if _TYPES.get(word, "decimal") == "decimal" else DataType(_TYPES[word])
+
+
+def unsigned(kind: DataType) -> DataType:
+    """Return the type for an integer with UNSIGNED: the next wider one, if there is any."""
+    return _UNSIGNED.get(kind, kind)
+
 
 def read_type(cursor: TokenCursor) -> DataType:
     """Consume a type name with its arguments."""

@@ -116,7 +116,8 @@ class Alterations(Elements):
             name = self.plain_name()
             timing = {"is_deferred": False, "is_deferrable": False}
             fields = self.attributes("a constraint", "is_enforced", *timing)
-            return Node(phrase, -1, timing | fields if self.is_postgres else fields, this=name)
+            keeps_timing = not self.is_postgres or list(fields) == ["is_enforced"]
+            return Node(phrase, -1, fields if keeps_timing else timing | fields, this=name)
         if self.accept("alter column", "alter"):
             name, node = self.plain_name(), self._column_action()
             node.args.update(this=name, is_postgres=self.is_postgres)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from crescando.errors import StatementError
 from crescando.sql.lexer import number
 from crescando.sql.parser.alterations import Alterations
-from crescando.sql.tree import Node
+from crescando.sql.tree import Node, identifier
 
 _DECLARED_MAX = 40
 _MODIFIERS_MAX = 10
@@ -61,8 +61,6 @@ class Parser(Alterations):
         if self._is_owner_change():
             self.source(";")
             return Node("owner", start)
-        if self.is_postgres and self._accept_preinstalled():
-            return Node("create extension", start)
         if not (phrase := self.accept(*readers)):
             raise self._refusal()
         verb, *words = phrase.replace("analyse", "analyze").split()
@@ -71,15 +69,6 @@ class Parser(Alterations):
         if self.key() not in ("", ";"):
             raise self.unexpected()
         return node
-
-    def _accept_preinstalled(self) -> bool:
-        """Consume the statement with which Rails' schemas begin. In PostgreSQL too, it changes nothing."""
-        if self.peek(5).value != "plpgsql" or not self.accept("create extension if not exists"):
-            return False
-        self.take()
-        if self.accept("with schema", "schema"):
-            self.label()
-        return True
 
     def _is_owner_change(self) -> bool:
         """Recognize ``ALTER anything OWNER TO role``, alone, which the store's dialect ignores."""
@@ -122,20 +111,21 @@ class Parser(Alterations):
         else:
             args["expressions"] = self.items(lambda: self._table_element(has_query))
         while self._accept_table_option(node):
-            self.tolerate(",")
+            if self.key(1) not in ("", ";") or not self.is_postgres:
+                self.accept(",")
         if self.is_postgres:
             if self.accept("on commit"):
                 args["on_commit"] = self.expect("preserve rows", "delete rows", "drop")
                 self.accept_storage_option()
-            self.refuse("partition by", "inherits", "using")
+            self.refuse("inherits", "using")
         if self.accept("as"):
             args["expression"] = self.query()
             args["is_empty"] = self.is_postgres and self.accept("with no data", "with data") == "with no data"
 
     def _table_element(self, has_query: bool) -> Node:
-        if has_query and (self.is_postgres or self.key(1) in (",", ")")):
+        if has_query and self.key(1) in (",", ")"):
             return Node("add column", this=self.plain_name())  # The query supplies the type.
-        if self.is_postgres and self.accept("like"):
+        if self.is_postgres and not has_query and self.accept("like"):
             return self._like()
         self.refuse("like", hint="list the columns")
         return self.table_constraint() if self.is_table_constraint() else self.column_definition()
@@ -149,21 +139,22 @@ class Parser(Alterations):
         return node
 
     def _accept_table_option(self, node: Node) -> bool:
-        self.tolerate("default")
-        if self.tolerate("partition by"):
+        if self.key(1) in ("charset", "character", "collate") or not self.is_postgres:
+            self.accept("default")
+        if self.accept("partition by"):
             self._place(node, "partition", self._partition())
         elif self.key(1) == "(" and self.accept("with"):
             self._place(node, "placement", self.storage_parameters())
-        elif self.tolerate(*_MYSQL_OPTIONS):
+        elif self.accept(*_MYSQL_OPTIONS):
             self.accept("=")
             if self.peek().kind not in ("word", "string"):
                 raise self.error("expected the option's value")
             self.take()
-        elif self.tolerate("auto_increment"):
+        elif self.accept("auto_increment"):
             self.accept("=")
             node.args["restart"] = Node("restart", -1, self.signed_integer())
-        elif not (self.accept("without oids", "using heap") or self.tolerate("without rowid", "strict")):
-            return self.accept_storage_option() or (not self.is_postgres and self.accept_collation())
+        elif not self.accept("without oids", "using heap", "without rowid", "strict"):
+            return self.accept_storage_option() or self.accept_collation()
         return True
 
     def _place(self, table: Node, clause: str, placement: Node | None) -> None:
@@ -175,6 +166,10 @@ class Parser(Alterations):
 
     def _partition(self) -> Node:
         """Read what follows PARTITION BY. The node's value is the bounds of a range."""
+        is_placement = self.key(3) == ")" and (self.key() == "hash" or self.key(4) == "from")
+        if self.is_postgres and not is_placement:
+            hint = "place the rows with PARTITION BY HASH (column) or RANGE (column) FROM low TO high"
+            raise self.unsupported("declarative partitioning", hint)
         if not (method := self.accept("range", "hash")):
             raise self.unsupported(f"PARTITION BY {self.key().upper()}", "use HASH or RANGE")
         node = Node("partition", -1, [], this=self.enclosed(self.plain_name))
@@ -212,6 +207,8 @@ class Parser(Alterations):
             if self.is_name() and self.key() != "nulls":
                 self.at += 2 * (self.key(1) == ".")
                 node.args["class"] = self.label()
+                if self.key() == "(":  # Its parameters, such as siglen, only tune the index.
+                    self.enclosed(self.source)
         elif self.key(1) not in _AFTER_COLUMN:
             key = self.stored(is_verbatim=True)
         else:
@@ -225,7 +222,7 @@ class Parser(Alterations):
     def _create_view(self, node: Node) -> None:
         """The node's value is the query's string."""
         args = node.args
-        args["may_exist"], args["this"] = bool(self.tolerate("if not exists")), self.relation()
+        args["may_exist"], args["this"] = bool(self.accept("if not exists")), self.relation()
         args["columns"] = self.items(self._view_column) if self.key() == "(" else []
         if self.is_postgres and self.key() == "with":
             raise self.unsupported("a view with options", "remove WITH (...)")
@@ -258,7 +255,7 @@ class Parser(Alterations):
                 args["is_concurrent"] = bool(self.accept("concurrently"))
             args["may_be_missing"] = bool(self.accept("if exists"))
             args["expressions"] = self.listed(self.relation)
-            args["table"] = self.relation() if is_index and self.tolerate("on") else None
+            args["table"] = self.relation() if is_index and self.accept("on") else None
         args["cascades"] = self.accept("cascade", "restrict") == "cascade"
 
     # Maintenance, and statements without effect
@@ -297,7 +294,8 @@ class Parser(Alterations):
         """Read SET or PRAGMA. The node's value is the words and constants after the name."""
         self.accept("session", "local", "main .")
         node.start = self.peek().start
-        node.args["this"] = "timezone" if self.accept("time zone") else self.content(self.take()).lower()
+        name = "timezone" if self.accept("time zone") else self.content(self.take()).lower()
+        node.args["this"] = identifier(name)
         self.accept("=", "to")
         tokens = [self.take() for _ in range(self.find(";"))]
         node.value = [self.content(each).lower() for each in tokens if each.kind != "operator"]

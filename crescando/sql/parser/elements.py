@@ -11,7 +11,7 @@ from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import Level
 from crescando.sql.parser.storage import StorageParser
 from crescando.sql.tree import Node
-from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name
+from crescando.sql.type_names import read_array_suffix, read_declared_type, type_name, unsigned
 
 SCHEMAS = ("public", "main")
 """The names of the only schema, in PostgreSQL and in SQLite."""
@@ -28,7 +28,6 @@ _NUMBERS = {
     "maxvalue": "maximum",
     "cache": "cache",
 }
-_WIDER = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
 _BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
 # fmt: off
 AFTER_DEFAULT = (
@@ -44,8 +43,6 @@ _ATTRIBUTES = {
     "deferrable": ("is_deferrable", True),
     "not deferrable": ("is_deferrable", False),
     "no inherit": ("", False),
-}
-_OTHER_ATTRIBUTES = {
     "not enforced": ("is_enforced", False),
     "enforced": ("is_enforced", True),
     "on conflict abort": ("", False),
@@ -59,7 +56,7 @@ class Elements(StorageParser):
     """
 
     def tolerate(self, *phrases: str) -> str:
-        """Like `accept`, for the syntax of other databases, which PostgreSQL's dialect rejects."""
+        """Like `accept`, for syntax that only the store's dialect has."""
         return "" if self.is_postgres else self.accept(*phrases)
 
     def unexpected(self) -> StatementError:
@@ -105,17 +102,17 @@ class Elements(StorageParser):
 
     def accept_collation(self) -> bool:
         """Consume COLLATE, which must name the order of code points."""
-        start = self.at
-        if self.tolerate("collate"):
-            self.accept("=")
-            self.accept_schema("pg_catalog")
-            name = self.content(self.peek())
-            if name.lower() not in _BINARY_COLLATIONS and not name.lower().endswith("_bin"):
-                raise self.unsupported(f"COLLATE {name[:80]}", "strings compare by code point")
-            self.take()
-        elif self.key() == "collate":
-            self.collation()
-        return self.at > start
+        if not self.accept("collate"):
+            return False
+        self.accept("=")
+        self.accept_schema("pg_catalog")
+        if self.is_postgres and self.peek().kind not in ("word", "quoted"):
+            raise self.error()
+        name = self.content(self.peek())
+        if name.lower() not in _BINARY_COLLATIONS and not name.lower().endswith("_bin"):
+            raise self.unsupported(f"COLLATE {name[:80]}", "strings compare by code point")
+        self.take()
+        return True
 
     # Columns
 
@@ -137,10 +134,8 @@ class Elements(StorageParser):
                 constraints.append(constraint)
             elif phrase := self.accept("not null", "null"):
                 nullabilities.add(phrase)
-                self.tolerate("on conflict abort")
-            elif word := self.accept("default", "generated") or self.tolerate(
-                "autoincrement", "auto_increment"
-            ):
+                self.accept("on conflict abort")
+            elif word := self.accept("default", "generated", "autoincrement", "auto_increment"):
                 if args.keys() & {"default", "identity", "generated"}:
                     raise self.failure(
                         f"column {name.name!r} can have only one default or identity", self.peek(-1).start
@@ -156,8 +151,8 @@ class Elements(StorageParser):
                     args["identity"] = (
                         self.identity() if word == "generated" else Node("identity", -1, Identity())
                     )
-            elif self.tolerate("comment", "character set"):
-                self.take()
+            elif self.accept("comment", "character set"):
+                self.value_of("string", "quoted", "word")
             elif label and self.is_postgres:
                 raise self.error()
             elif not self.accept_collation():
@@ -179,7 +174,7 @@ class Elements(StorageParser):
         else:
             kind, declared = read_declared_type(self)
         if kind.is_integer and self.accept("unsigned"):
-            kind, declared = _WIDER.get(kind, kind), f"{type_name(kind).lower()} unsigned"
+            kind, declared = unsigned(kind), f"{type_name(kind).lower()} unsigned"
         if self.key() in ("[", "[]", "array"):
             raise self.unsupported("this array type", "write one pair of empty brackets, as in INTEGER[]")
         length = ColumnDef("", kind, declared=declared).string_type.length
@@ -294,10 +289,10 @@ class Elements(StorageParser):
             node.value = self.nulls_distinct()
         if column:
             args["columns"] = [column.copy()]
-            self.tolerate(*("asc", "desc") * is_primary)
+            self.accept(*("asc", "desc") * is_primary)
         elif node.key != "index" and self.accept("using index"):
             args["index"] = self.plain_name()
-        elif is_primary and self.key(2) == "autoincrement" and self.tolerate("("):
+        elif is_primary and self.key(2) == "autoincrement" and self.accept("("):
             args["columns"], args["is_generated"] = [self.plain_name()], True
             self.expect("autoincrement )")
         else:
@@ -354,8 +349,8 @@ class Elements(StorageParser):
         fields: dict[str, Any] = {}
         while True:
             at = self.at
-            if phrase := self.accept(*_ATTRIBUTES) or self.tolerate(*_OTHER_ATTRIBUTES):
-                field, value = _ATTRIBUTES.get(phrase) or _OTHER_ATTRIBUTES[phrase]
+            if phrase := self.accept(*_ATTRIBUTES):
+                field, value = _ATTRIBUTES[phrase]
                 if field in allowed:
                     fields[field] = value
                     if phrase == "not deferrable":

@@ -6,7 +6,7 @@ from crescando.sql.parser.definitions import Parser
 from crescando.sql.parser.queries import TEMPORARY
 from crescando.sql.tree import Node
 
-_OWN_ROLE = ("current_user", "current_role", "session_user")
+OWN_ROLES = ("current_user", "current_role", "session_user")
 
 
 class SchemaParser(Parser):
@@ -36,7 +36,7 @@ class SchemaParser(Parser):
         else:
             args["may_exist"] = bool(self.accept("if not exists"))
             args["this"] = None if self.key() == "authorization" else self.plain_name()
-            if self.accept("authorization") and not self.accept(*_OWN_ROLE):
+            if self.accept("authorization") and not self.accept(*OWN_ROLES):
                 role = self.plain_name()
                 args["this"], self.new_owner = node.this or role, role.name
             if self.key() in ("create", "grant"):

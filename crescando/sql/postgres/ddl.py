@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, sources_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS
+from crescando.sql.parser.namespaces import OWN_ROLES
 from crescando.sql.postgres import like
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.bound_values import Strength
 from crescando.sql.postgres.comments import bind_comment
 from crescando.sql.postgres.ddl_names import bind_schema_definition, resolve_names
+from crescando.sql.postgres.deferral import deferring
 from crescando.sql.postgres.deparse import record_query, recorded
 from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import cast_node, unsupported
 from crescando.sql.postgres.meanings import is_record, source_type
-from crescando.sql.postgres.reader import column_type_of, declared_of
+from crescando.sql.postgres.reader import built_in_column_type, column_type_of, declared_of
 from crescando.sql.postgres.scope import (
+    Scope,
     columns_of,
     is_column,
     numbered,
@@ -32,9 +35,9 @@ from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.stages import with_copies_marked
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
-from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, type_of
+from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, Type, type_of
 from crescando.sql.postgres.user_types import column_of
-from crescando.sql.postgres.values import Value, cast, converted, named, scalar
+from crescando.sql.postgres.values import Value, assigned, cast, converted, named, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, binary, identifier, literal
 
@@ -44,11 +47,17 @@ def bind_definition(node: Node, binder: StatementBinder) -> None:
     binder.inputs.is_stored = True
     if node.key == "create view" and _reads_temporary(node.expression, binder):
         node.args["is_temporary"] = True
+    if not binder.system:
+        _require_own_role(node.text("new_owner"), binder)
+    if node.key == "drop index" and node.args["table"]:
+        _qualify_indexes(node, binder)
     resolve_names(node, binder.names)
     bind_sequence_names(node, binder.names)
     for each in list(node.walk()):
         if each.key == "column type" and each.this:
-            each.value = column_of(each.args.pop("this"), binder)
+            kind = each.args.pop("this")
+            is_defined = kind.args["is_defined"]
+            each.value = column_of(kind, binder) if is_defined else built_in_column_type(kind).value
     if node.key in ("create table", "create view"):
         require_no_type(node.name, binder)
     match node.key:
@@ -75,12 +84,30 @@ def bind_definition(node: Node, binder: StatementBinder) -> None:
             node.key = "owner"  # pg_dump also writes ALTER TABLE for a view.
         case "alter table":
             bind_alteration(node, binder)
+        case "create extension" if "schema" in node.args:
+            binder.names.namespace(node.text("schema"))
         case "comment":
             bind_comment(node, binder.names)
         case "analyze" | "vacuum":
             for each in node.expressions:
                 _require_analyzed(each, binder)
     node.args["originals"] = tuple(binder.inputs.originals)
+
+
+def _require_own_role(owner: str, binder: StatementBinder) -> None:
+    """Refuse OWNER TO and AUTHORIZATION in an embedded session, which has no roles but its own."""
+    if owner and owner not in (*OWN_ROLES, binder.names.path.user):
+        message = f'role "{owner}" does not exist outside the PostgreSQL server'
+        raise PostgresError("42704", message, hint="Omit the owner, or send the statement to the server.")
+
+
+def _qualify_indexes(node: Node, binder: StatementBinder) -> None:
+    """Look for the indexes of DROP INDEX ... ON in the schema of their table, as the privilege check does."""
+    schema = binder.names.required(Name.of(node.args["table"])).namespace.schema
+    for each in node.expressions:
+        if each.db and binder.names.path.namespace(each.db).schema != schema:
+            raise PostgresError("42809", f'index "{Name.of(each)}" is not in the schema of its table')
+        each.args["db"] = schema
 
 
 def _bind_index(node: Node, binder: StatementBinder) -> None:
@@ -109,18 +136,23 @@ def _require_analyzed(table: Node, binder: StatementBinder) -> None:
 
 
 def _stored_query(
-    node: Node, binder: StatementBinder, replaced: Sequence[ColumnDef] = (), *, has_users: bool = False
+    node: Node,
+    binder: StatementBinder,
+    replaced: Sequence[ColumnDef] = (),
+    *,
+    has_users: bool = False,
+    typed: Mapping[int, Type] | None = None,
 ) -> tuple[Node, list[Value]]:
     """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
 
     def convert(index: int, value: Value) -> Value:
         value = named(value)
+        if typed and index in typed:
+            return assigned(value, typed[index], value.name)
         if value.type.fields is not None:
             raise unsupported(f'a row as the value of the column "{value.name}"', "Convert it to JSON.")
         if index < len(replaced) and _was_stored_as(value, replaced[index]):
             return cast(value.node, type_of(replaced[index]))
-        if index < len(replaced) and _was_network(value, replaced[index]):
-            return converted(value, type_of(replaced[index]))
         if value.type.name == "numeric" and not value.type.is_array:
             # pg_dump can declare a view as a row of NULLs, and replace it when other views use it.
             old = type_of(replaced[index]) if index < len(replaced) else None
@@ -142,11 +174,14 @@ def _stored_query(
         )
         return cast(value.node, value.type) if is_narrow else value
 
-    return binder.query(node).converted(convert)
+    query = binder.query(node)
+    if not query.outputs:
+        raise unsupported("a table or view without columns", "Select at least one column.")
+    return query.converted(convert)
 
 
 def _was_stored_as(value: Value, column: ColumnDef) -> bool:
-    """Return whether 0.2.0 chose this column's type for such an output. A replacement must keep the type."""
+    """Return whether a view of the store's dialect has this type for such an output, which it must keep."""
     if column.declared or any(value.origin) or value.type.category != "number":
         return False
     if value.type.name == "numeric":
@@ -154,14 +189,8 @@ def _was_stored_as(value: Value, column: ColumnDef) -> bool:
     return value.type.is_integer and value.type != INT8 and column.type is DataType.INT64
 
 
-def _was_network(value: Value, column: ColumnDef) -> bool:
-    """Return whether an earlier release chose ``cidr`` for this result of ``nullif``."""
-    has_changed = (value.type.name, column.type.value) == ("inet", "cidr")
-    return has_changed and any(each.this == "nullif" for each in value.node.parts())
-
-
 def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
-    """Keep a computed numeric in the 18 digits that 0.2.0 chose, on which other views depend."""
+    """Keep a computed numeric in the 18 digits of the store's dialect, on which other views depend."""
     if column.declared or column.type.precision != DIGITS_MAX or value.type not in (NUMERIC, VARDECIMAL):
         return None
     # A value with further fractional digits must overflow instead of being rounded.
@@ -172,7 +201,10 @@ def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
 
 
 def _bind_copy(node: Node, binder: StatementBinder) -> None:
-    query, outputs = _stored_query(node.expression, binder)
+    """Bind CREATE TABLE AS. Unlike in PostgreSQL, its list can also have types and constraints."""
+    declared = [each for each in node.expressions if each.key == "add column"]
+    typed = {n: type_of(each.args["to"].value) for n, each in enumerate(declared) if "to" in each.args}
+    query, outputs = _stored_query(node.expression, binder, typed=typed)
     if node.args["is_empty"]:
         query = selected_from(query, numbered(outputs), numbered(outputs))
         query.args["limit"] = Node("limit", expression=literal(0))
@@ -183,10 +215,11 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
     unchecked = {
         type_of(x) for table in tables if not table.view for x in table.columns if not x.is_normalised
     }
-    columns = []
-    for each in renamed(outputs, [each.name for each in node.expressions]):
-        columns.append(Node("add column", this=identifier(each.name)))
-        if (
+    columns, visible = [], []
+    for index, each in enumerate(renamed(outputs, [each.name for each in declared])):
+        columns.append(declared[index] if index in typed else Node("add column", this=identifier(each.name)))
+        visible.append(Value.of(typed.get(index, each.type), each.name))
+        if index not in typed and (
             each.type.is_stored_as_string
             or each.type.enum
             or each.type.name == "numeric"
@@ -199,7 +232,14 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
                 kind.value = replace(kind.value, max_length=0)
             if each.type in unchecked:  # The source may hold values that the type rejects.
                 kind.value = replace(kind.value, is_normalised=False)
-    node.args.update(expression=query, expressions=columns)
+    binder.scope = Scope()
+    binder.scope.add(node.name, visible)
+    for each in node.expressions:
+        if any(part.key == "placeholder" for part in each.walk()):
+            raise unsupported("a parameter in a column or constraint", "Write the value.")
+        bind_element(each, node.name, binder)
+    constraints = [each for each in node.expressions if each.key != "add column"]
+    node.args.update(expression=query, expressions=columns + constraints)
 
 
 def _reads_temporary(query: Node, binder: StatementBinder) -> bool:
@@ -212,6 +252,7 @@ def _reads_temporary(query: Node, binder: StatementBinder) -> bool:
     return any(each and each.namespace.is_temporary for each in trial.used.values())
 
 
+@deferring("view")
 def _bind_view(node: Node, binder: StatementBinder) -> None:
     # The query must not rely on NOT NULL, which can be dropped while the view exists.
     schemas = binder.schemas

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from crescando.sql.postgres.defaults import default_of
+from crescando.sql.postgres.deferral import deferring
 from crescando.sql.postgres.deparse import recorded
 from crescando.sql.postgres.families import datetimes
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.loose_constants import adapted
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import Type, type_of
@@ -34,6 +36,7 @@ def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
         binder.schema_of(node.table, position_of(args["table"]))
 
 
+@deferring("default")
 def bound_default(node: Node, kind: Type, column: str, binder: StatementBinder) -> Node:
     """Bind the default of a column, which can name no column."""
     if clock := datetimes.clock_default(node, kind):
@@ -41,6 +44,8 @@ def bound_default(node: Node, kind: Type, column: str, binder: StatementBinder) 
     scope, binder.scope = binder.scope, Scope()
     value = binder.expression(node)
     binder.scope = scope
+    if (loose := adapted(value, kind)) is not value:  # PostgreSQL could not restore it as it is written.
+        return stored(default_of(loose, kind, column))
     return recorded(binder, node, stored(default_of(value, kind, column)), kind, column)
 
 

@@ -9,19 +9,21 @@ from crescando.datatypes import STORED_AS
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
-from crescando.schema import ColumnDef
+from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import with_normal_form
 from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser.comments import CommentParser
+from crescando.sql.parser.extensions import ExtensionParser
 from crescando.sql.parser.locks import LockParser
 from crescando.sql.parser.namespaces import SchemaParser
 from crescando.sql.parser.queries import TEMPORARY
 from crescando.sql.parser.sequences import SequenceParser
 from crescando.sql.parser.user_types import TypeParser
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, WITH_PRECISION, Type
+from crescando.sql.postgres.types import FLOAT4, FLOAT8, OF_STORED, SPELLINGS, WITH_PRECISION, Type
 from crescando.sql.tree import Node
+from crescando.sql.type_names import type_named, unsigned
 
 _DECLARED_DIGITS_MAX = 1_000
 _REDUCED_SCALE_MAX = 30
@@ -36,8 +38,14 @@ _UNSUPPORTED = frozenset(
 )
 """Built-in types of PostgreSQL, which are refused instead of reported as unknown."""
 
+_PHRASES = {
+    "double precision": "double",
+    "blob sub_type text": "text",
+    **{f"{word} varying": "varchar" for word in ("character", "char", "nchar", "bpchar")},
+}
 
-class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, TypeParser):
+
+class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, SequenceParser, TypeParser):
     """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.
@@ -48,7 +56,15 @@ class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, Ty
         self.n_parameters = max(map(int, scanner.keys), default=-1) + 1
         self.creation: Node | None = None
         """The CREATE TABLE for which an INTO clause stands. Its ``expression`` is that SELECT."""
+        self.other_types: list[Node] = []
+        """The ``type`` nodes with a name that only the store has built in; see `resolve_other_types`."""
         super().__init__(text, scanner.tokens, POSTGRES, scanner.values)
+
+    def definition(self) -> Node:
+        """See `Parser.definition`."""
+        node = super().definition()
+        node.args["new_owner"] = self.new_owner
+        return node
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
@@ -58,13 +74,15 @@ class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, Ty
         while self.key(1) == "." and len(qualifiers) < 2:
             qualifiers.append(self.label())
             self.take()
-        node = super().type_name()
+        node = self._written_type()
         word, (database, schema) = node.this, ["", "", *qualifiers][-2:]
         is_bit_string = word == "bit" and schema in ("", *SYSTEM_SCHEMAS) and not node.args["is_array"]
         if is_cast and is_bit_string and len(node.value) == 1:
             node.value = Type(word, node.value[0])
             return node
         name = word if node.quoted and word == "char" else SPELLINGS.get(word)
+        if word == "double" and not node.args["is_phrase"]:  # Alone, it can be the name of a user's type.
+            name = None
         if name is None or (node.quoted and name != word) or schema not in ("", SCHEMA, *SYSTEM_SCHEMAS):
             if word in _UNSUPPORTED and schema in ("", *SYSTEM_SCHEMAS):
                 # The binder accepts such a cast in an unreachable branch, and in a range of ctid.
@@ -73,25 +91,59 @@ class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, Ty
                     raise unsupported(f'the type "{word}"', position=node.start + 1)
                 node.args["is_unsupported"] = True
             node.args.update(is_defined=True, db=schema, catalog=database)  # Only the binder has the catalog.
+            if not (schema or node.quoted) and type_named(word):
+                self.other_types.append(node)
             return node
         if schema:
             node.args["db"] = schema  # A source can have a type of this name in public.
         node.value = _sized(word, name, node.value)._replace(is_array=node.args["is_array"])
         return node
 
+    def _written_type(self) -> Node:
+        """Read a type without qualifiers. The node's value is its modifiers."""
+        start, is_quoted = self.peek().start, self.peek().kind == "quoted"
+        if phrase := self.accept(*_PHRASES):
+            word = _PHRASES[phrase]
+        else:
+            word = self.accept("binary") or self.identifier().this
+        sizes = self.enclosed(lambda: self.listed(self.integer)) if self.key() == "(" else []
+        if word in ("timestamp", "time") and not self.accept("without time zone"):
+            word += "tz" * bool(self.accept("with time zone"))
+        fields = self._interval_fields() if word == "interval" else ""
+        is_array = bool(self.accept("array"))
+        if self.accept("["):
+            is_array = True
+            if self.key() != "]":
+                self.integer()  # PostgreSQL ignores the size too.
+            self.expect("]")
+            if self.key() == "[":
+                raise self.unsupported("an array of several dimensions")
+        facts = {"quoted": is_quoted, "is_array": is_array, "is_sized": bool(sizes), "fields": fields}
+        return Node("type", start, tuple(sizes), this=word, is_phrase=bool(phrase), **facts)
+
     def column_type(self) -> Node:
-        """See `Parser.column_type`."""
+        """See `Parser.column_type`. Unless the type is built in, the binder finds the value from ``this``."""
         node = self.type_name()
+        if self.key() == "unsigned":
+            return self._unsigned(node)
         if node.args.get("is_defined"):
-            return Node("column type", node.start, this=node)
-        kind: Type = node.value
-        if fields := node.args.get("fields"):
-            if "second" not in fields:
-                raise unsupported(f"a column of type interval {fields}", "Omit the fields.", node.start + 1)
-            kind = kind._replace(length=min(int(fields.partition("(")[2][:-1] or -1), 6) + 1)
-        if kind.name not in STORED_AS:
-            raise unsupported(f"a column of type {kind}", position=node.start + 1)
-        return column_type_of(kind)
+            column = Node("column type", node.start, this=node)
+        else:
+            column = built_in_column_type(node)
+        # Lengths and normal forms always apply in this dialect.
+        if node.args["is_sized"]:
+            self.accept("enforced")
+        self.accept("normalized")
+        return column
+
+    def _unsigned(self, node: Node) -> Node:
+        if node in self.other_types:  # A user's type cannot be unsigned.
+            use_built_in(self.other_types.pop())
+        if node.args.get("is_defined") or not node.value.is_integer:
+            raise self.error()
+        kind = unsigned(built_in_column_type(node).value.type)
+        self.take()
+        return column_type_of(OF_STORED[kind])
 
     def relation(self) -> Node:
         """Read a name with its qualifiers, for `resolve_names`."""
@@ -110,6 +162,33 @@ class PostgresParser(LockParser, CommentParser, SchemaParser, SequenceParser, Ty
         self.accept("table")
         flags = {"is_temporary": is_temporary, "may_exist": False, "is_empty": False, "modifier": ""}
         self.creation = Node("create table", select.start, this=self.relation(), expression=select, **flags)
+
+
+def use_built_in(node: Node) -> None:
+    """Replace one of `PostgresParser.other_types` by PostgreSQL's equivalent, in place."""
+    stored, sizes = type_named(node.this), node.value
+    assert stored is not None
+    kind = OF_STORED[stored]
+    if node.this == "nvarchar" or (kind.name == "text" and sizes):
+        kind = Type("varchar")
+    elif (kind.is_integer or kind.name == "bytea") and len(sizes) == 1:
+        sizes = ()  # As in TINYINT(1) and VARBINARY(16), which have no limit here.
+    node.value = _sized(node.this, kind.name, sizes)._replace(is_array=node.args["is_array"])
+    node.args.update(is_defined=False, stored_as=stored)
+
+
+def built_in_column_type(node: Node) -> Node:
+    """Return the type of a column for a ``type`` node that has a `Type`."""
+    kind: Type = node.value
+    if node.args.get("stored_as") is DataType.INT8 and not kind.is_array:
+        return Node("column type", -1, ColumnDef("", DataType.INT8))  # It is read as a smallint.
+    if fields := node.args.get("fields"):
+        if "second" not in fields:
+            raise unsupported(f"a column of type interval {fields}", "Omit the fields.", node.start + 1)
+        kind = kind._replace(length=min(int(fields.partition("(")[2][:-1] or -1), 6) + 1)
+    if kind.name not in STORED_AS:
+        raise unsupported(f"a column of type {kind}", position=node.start + 1)
+    return column_type_of(kind)
 
 
 def column_type_of(kind: Type) -> Node:

@@ -101,8 +101,7 @@ def bind_sequence_names(node: Node, names: Resolver) -> None:
         node.key, node.value = "alter sequence", {}
         return
     new = [node.name] if verb == "create" else [x.text("to") for x in node.expressions if x.key == "rename"]
-    # As in 0.2.0, the sequence of a column does not reserve its name.
-    for name in (each for each in new if SEQUENCE_ENTRY + each in names.schemas):
+    for name in filter(is_sequence, new):
         if not node.args.get("may_exist"):
             raise PostgresError("42P07", f'relation "{name}" already exists')
         node.key = "owner"  # It has no effect.

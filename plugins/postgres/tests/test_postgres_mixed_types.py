@@ -136,10 +136,3 @@ def test_a_key_with_a_constant_value_is_null_in_the_total(both):
     """PostgreSQL 15 takes this key for a constant, so its DISTINCT drops the total."""
     query = "SELECT DISTINCT coalesce(2, n) FROM (VALUES (1)) v (n) GROUP BY CUBE (coalesce(2, n)) ORDER BY 1"
     assert outcome(both[0], query)[1] == [[b"2"], [None]]
-
-
-def test_a_view_with_nullif_of_networks_stays_replaceable(both):
-    start = "CREATE OR REPLACE VIEW networks AS SELECT nullif('1.2.3.4'::cidr, '::/0')"
-    outcome(both[0], f"{start}::cidr AS net", is_kept=True)
-    outcome(both[0], f"{start} AS net, 1 AS n", is_kept=True)
-    assert outcome(both[0], "SELECT * FROM networks")[1] == [[b"1.2.3.4/32", b"1"]]

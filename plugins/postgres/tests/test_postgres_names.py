@@ -62,9 +62,7 @@ def test_sessions_with_other_paths_share_no_plan(server):
         b.execute("CREATE SCHEMA AUTHORIZATION crescando; CREATE TABLE crescando.p AS SELECT 3 AS n")
         assert seen(a) == {(3,)}
         b.execute("DROP SCHEMA crescando CASCADE")
-        for released in ("''", "pg_catalog", """'"$user", public'"""):
-            b.execute(f"SET search_path = {released}")
-            assert seen(b) == {(1,)}
+        assert seen(a) == {(1,)}
 
 
 def test_another_server_shadows_a_table(servers):  # noqa: F811

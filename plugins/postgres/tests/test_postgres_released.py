@@ -1,4 +1,4 @@
-"""Statements that PostgreSQL refuses or reads differently, but on which programs for 0.2.0 can rely."""
+"""The setting ``crescando.ddl_commits``, which verifies deferred constraints before DDL."""
 
 import psycopg
 import pytest
@@ -35,9 +35,3 @@ def test_ddl_commits_loses_no_violation(db, ddl):
     with pytest.raises((psycopg.errors.ForeignKeyViolation, psycopg.errors.ObjectInUse)):
         db.execute(f"INSERT INTO child VALUES (1, 1); {ddl}")
     assert db.execute("SELECT * FROM child").fetchall() == []
-
-
-def test_a_table_can_have_the_name_of_a_columns_sequence(db):
-    db.execute("CREATE TABLE t (id serial); DROP TABLE IF EXISTS t_id_seq; CREATE TABLE t_id_seq (n int)")
-    db.execute("INSERT INTO t DEFAULT VALUES; INSERT INTO t_id_seq VALUES (7)")
-    assert db.execute("SELECT * FROM t, t_id_seq").fetchall() == [(1, 7)]

@@ -157,9 +157,7 @@ def test_the_built_in_logins_keep_their_abilities(fresh_server):
     script = "CREATE TABLE t AS SELECT 1 AS x; REVOKE ALL ON DATABASE crescando FROM PUBLIC; "
     script += "GRANT CONNECT ON DATABASE crescando TO ann"
     with with_ann(fresh_server, script) as (main, _), connect(fresh_server.read_only_conninfo) as reader:
-        main.execute(
-            "ALTER TABLE t OWNER TO ann; ALTER TABLE t OWNER TO unknown; GRANT INSERT ON t TO PUBLIC"
-        )
+        main.execute("ALTER TABLE t OWNER TO ann; GRANT INSERT ON t TO PUBLIC")
         main.execute("REVOKE ALL ON SCHEMA public FROM PUBLIC, crescando, crescando_readonly")
         assert outcome(main, "TABLE t") == outcome(reader, "TABLE t") == [(1,)]
         for each in (

@@ -55,7 +55,7 @@ COMPUTED_CALLS = ("nextval", "currval", "setval")
 
 _ACTIONS = {Action.READ: "r", Action.INSERT: "a", Action.UPDATE: "w", Action.DELETE: "d", Action.LOCK: "w"}
 _LOCKS = {"access share": "r", "row exclusive": "awdD"}
-_WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment", "create extension")
+_WITHOUT_EFFECT = ("analyze", "vacuum", "reindex", "comment", "create extension", "drop extension", "pragma")
 
 
 class Check:

@@ -22,12 +22,21 @@ from crescando_postgres.errors import PgError
 
 
 def new_owner(edit: Edit, name: str) -> int | None:
-    """Return the role that is to own an object. An unknown one is ignored, so that dumps can be restored."""
-    role = edit.find(name)
-    if role is None or not (role.oid == MAIN or role.oid in OIDS):
+    """Return the role that is to own an object, or None if the statement names none."""
+    if not name:
         return None
+    role = edit.role(name)
+    if role.oid != MAIN and role.oid not in OIDS:
+        raise PgError("0A000", f'the built-in role "{role.name}" cannot own objects')
     edit.require_member(role.oid)
     return role.oid
+
+
+def owner_named_by(translated: Translated, edit: Edit) -> int | None:
+    """Return the `new_owner` of DDL, unless IF EXISTS skips the statement."""
+    tree = tree_of(translated)
+    is_skipped = tree.args.get("may_be_missing") and not subjects(edit.catalog, tree, translated.tag)
+    return None if is_skipped else new_owner(edit, translated.new_owner)
 
 
 def owned_by(clock: Clock, owner: int | None) -> Clock:
@@ -139,8 +148,8 @@ def _affected(edit: Edit, names: list[str]) -> Iterator[tuple[int, TableSchema]]
 
 
 def _reassign(names: list[str], successor: str, edit: Edit) -> None:
-    if (owner := new_owner(edit, edit.role(successor).name)) is None:
-        raise PgError("0A000", f'the built-in role "{successor}" cannot own objects')
+    owner = new_owner(edit, successor)
+    assert owner is not None
     for role, entry in _affected(edit, names):
         if entry.owner == role:
             _transfer(edit, of_entry(entry), owner)

@@ -81,7 +81,7 @@ class Lookup:
     def _search(self, directory: Directory, name: Name) -> list[int]:
         path = self._path
         Resolver({}, path=path).check_database(name)
-        schemas = [name.schema] if name.schema else self._visible + [x.schema for x in path.fallback]
+        schemas = [name.schema] if name.schema else self._visible
         found = (directory.oids.get((path.namespace(each).schema, name.local)) for each in schemas)
         return list(filter(None, found))[:1]
 

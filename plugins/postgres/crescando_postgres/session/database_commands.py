@@ -52,7 +52,8 @@ def read_database_command(cursor: Cursor, verb: str, read_set: Callable[[], Assi
     if verb == "create":
         template = (options := _options(cursor)).get("template", "default")
         template = "" if template in ("default", *EMPTY_TEMPLATES) else template
-        return DatabaseCommand(verb, name, template, owner=options.get("owner", ""))
+        owner = options.get("owner", "default")
+        return DatabaseCommand(verb, name, template, owner="" if owner == "default" else owner)
     cursor.refuse("set tablespace", "refresh collation")
     if cursor.accept("rename to"):
         return DatabaseCommand("rename", name, cursor.identifier().name)

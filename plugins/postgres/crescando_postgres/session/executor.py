@@ -30,7 +30,13 @@ from crescando_postgres.access.checks import tree_of
 from crescando_postgres.access.edits import AccessCommand, Edit
 from crescando_postgres.access.guard import Guard
 from crescando_postgres.access.lease import LEASE_S
-from crescando_postgres.access.owners import alter_database_owner, alter_owner, new_owner, owned_by
+from crescando_postgres.access.owners import (
+    alter_database_owner,
+    alter_owner,
+    new_owner,
+    owned_by,
+    owner_named_by,
+)
 from crescando_postgres.access.roles import Catalog, roles_of
 from crescando_postgres.advisory import AdvisoryLocks
 from crescando_postgres.copy.tables import find_table, quoted_names
@@ -434,7 +440,7 @@ class Executor:
             with suppress(ConstraintError):  # The checks stay pending, and may concern other tables.
                 await transaction.set_constraints(Control("set constraints", defers=None))
         before = self._store.schemas()
-        owner = new_owner(Edit(before, self.settings), translated.new_owner) if translated.new_owner else None
+        owner = owner_named_by(translated, Edit(before, self.settings)) if translated.new_owner else None
         transfer = None
         if owner and translated.tag.startswith("ALTER"):
             # The trial also keeps the statement's other actions from taking effect before a refusal.

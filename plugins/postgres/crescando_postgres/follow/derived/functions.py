@@ -141,7 +141,7 @@ class Functions:
             function, outer = pending.pop()
             path = outer if function.search_path is None else function.search_path
             own = SearchPath().with_setting(path)
-            schemas, mentioned = [each.schema for each in own.listed() + own.fallback], _names_in(function)
+            schemas, mentioned = [each.schema for each in own.listed()], _names_in(function)
             for name in mentioned.relations:
                 keys = [(each, name.local) for each in ([name.schema] if name.schema else schemas)]
                 reads.update([oids[each] for each in keys if each in oids][:1])
