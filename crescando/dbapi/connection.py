@@ -310,8 +310,9 @@ def _is_write(sql: str, dialect: str) -> bool:
     tokens = scan(sql, CRESCANDO if dialect == NATIVE else POSTGRES)
     words = [each.text.lower() if each.kind == "word" else "" for each in tokens]
     heads = words if words[:1] == ["with"] else words[:1]
-    is_merge = "merge" in heads and ("merge", "into") in pairwise(words)
-    return is_merge or not {"insert", "update", "delete"}.isdisjoint(heads)
+    # MERGE and REPLACE can also be names.
+    has_verb = any(each in heads and (each, "into") in pairwise(words) for each in ("merge", "replace"))
+    return has_verb or not {"insert", "update", "delete"}.isdisjoint(heads)
 
 
 class ColumnDescription(NamedTuple):

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 import crescando
+from crescando import dbapi
 from crescando.errors import PostgresError, StatementError
 
 TABLES = {
@@ -151,3 +152,11 @@ def test_a_merge_loads_many_rows_into_a_table_of_its_transaction(store):
         merge = "MERGE INTO seen USING generate_series(1, 12000) AS v ON v = page"
         assert transaction.sql(f"{merge} WHEN NOT MATCHED THEN INSERT VALUES (v)").affected == 12_000
     assert store.sql("SELECT count(*) FROM seen").rows() == [(12_000,)]
+
+
+def test_executemany_returns_the_rows_of_a_replace():
+    with closing(dbapi.connect(dialect="postgres")) as connection:
+        cursor = connection.cursor()
+        cursor.execute("CREATE TABLE t (id int PRIMARY KEY, flag boolean)")
+        cursor.executemany("REPLACE INTO t VALUES ($1, $2) RETURNING flag", [(1, 0), (1, 1)])
+        assert cursor.fetchall() == [(False,), (True,)]
