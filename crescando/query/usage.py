@@ -17,6 +17,7 @@ from crescando.errors import StatementError
 from crescando.expressions.expression import Literal
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
+from crescando.query.bind.with_parts import WRITING_WITH, bind_parts
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
@@ -68,8 +69,11 @@ _ACTIONS = {Kind.INSERT: Action.INSERT, Kind.UPDATE: Action.UPDATE, Kind.DELETE:
 
 def statement_uses(source: Bound, catalog: Mapping[str, TableSchema]) -> list[Use]:
     """Return the uses of a query or write, or raise `StatementError`. A write's target comes first."""
-    root = _plan(source, catalog)
-    return list(_write_uses(root) if isinstance(root, Write) else _query_uses(root))
+    return [
+        use
+        for root in _plans(source, catalog)
+        for use in (_write_uses(root) if isinstance(root, Write) else _query_uses(root))
+    ]
 
 
 def definition_uses(parsed: Parsed, catalog: Mapping[str, TableSchema]) -> list[Use]:
@@ -86,15 +90,17 @@ def locked_by_view(view: TableSchema, catalog: Mapping[str, TableSchema]) -> set
     return {name for each in queries if each.lock for name in _locked(each, each.lock)}
 
 
-def _plan(source: Bound, catalog: Mapping[str, TableSchema]) -> plan.Query | Write:
+def _plans(source: Bound, catalog: Mapping[str, TableSchema]) -> list[plan.Query | Write]:
     """Bind a statement. Like the executor, prefer the form that it shares with other literals."""
     if source.lifted:
         with suppress(StatementError):
-            return _plan(source.lifted[0], catalog)
+            return _plans(source.lifted[0], catalog)
     parsed = parsed_from(source)
+    if parsed.tree.key == WRITING_WITH:
+        return bind_parts(parsed, catalog)
     if parsed.tree.key in WRITES:
-        return bind_write(parsed, catalog, expands_views=False)
-    return bind(parsed, catalog, expands_views=False)
+        return [bind_write(parsed, catalog, expands_views=False)]
+    return [bind(parsed, catalog, expands_views=False)]
 
 
 def _query_uses(root: plan.Query) -> Iterator[Use]:

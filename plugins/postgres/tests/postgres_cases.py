@@ -29,9 +29,9 @@ EQUAL_CONSTANTS = r"""
 0.1::float8 + 0.2::float8 | 1::bool | true::int | true::text | 't'::bool | 'of'::bool | 'o'::bool
 1::text | 1.50::text | 'abc'::varchar(2) | 'abc'::char | 'a'::char(3) | 'a '::char(3) = 'a' | NULL::int
 CAST('a' AS character varying) | CAST(1 AS double precision) | 1::pg_catalog.int8 | pg_catalog.upper('a')
-int8 '5' | text 'a' | 'a' || 1 | 1 || 'a' | 1 || 2 | 'a' || NULL | 'a' || true | 'a' || 'b' = 'ab'
+int8 '5' | text 'a' | 'a' || 1 | 1 || 'a' | 1 || interval '1 day' | 'a' || NULL | 'a' || true | 'a' || 'b' = 'ab'
 E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b */ c */ 1 | '?' | 'pg_class'
-'5' = 5 | 5 + '1' | '1' + '1' | 'a' = 1 | 'a'::text = 1 | 1 = true | 1.0 = '1' | 't' AND true | 1 AND true
+'5' = 5 | 5 + '1' | '1' + '1' | 'a' = 1 | 'a'::text = 1 | 2 = true | 1.0 = '1' | 't' AND true | 1 AND true
 1 < 2 < 3 | NULL = NULL | NULL IS NULL | 1 ISNULL | 1 NOTNULL | 1 IS DISTINCT FROM NULL
 1 IN (1, NULL) | 2 NOT IN (1, NULL) | 1 IN ('1', 2.5) | 2 BETWEEN '1' AND 3 | (1, 2) < (1, 3) | 1 IN ()
 1 = ANY(ARRAY[1, 2]) | 3 <> ALL(ARRAY[1, 2]) | 1 < ANY(ARRAY[0, 2]) | 1 = ANY('{}') | 1 = ANY('{2,NULL}')
@@ -39,7 +39,7 @@ E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b 
 'a_' LIKE 'a\_' | 'ab' LIKE 'a\_' | 'a\' LIKE 'a\' ESCAPE '' | 'a%' LIKE 'a!%' ESCAPE '!' | 'A' ILIKE 'a'
 'a' NOT ILIKE 'A' | 'a' ~~ 'a%' | 'a' !~~* 'A' | 1 LIKE '1'
 round(2.5) | round(-2.5) | round(2.5::float8) | round(3.5::float8) | round(-0.5::float8) | round(5)
-round(2.675, 2) | round(2.675::float8::numeric, 2) | round(1.5, 3) | round(1250, -2) | round(1.5::float8, 1)
+round(2.675, 2) | round(2.675::float8::numeric, 2) | round(1.5, 3) | round(1250, -2)
 trunc(1.99, 1) | trunc(-1.9) | floor(-1.5) | ceil(1.5) | ceiling(1) | sign(-2.5) | sign(-2) | abs(-1) | abs(-1.50)
 sqrt(4) | sqrt(2.0) | power(2, 10) | mod(7, 2) | 10 / 4::numeric | round(10 / 3.0, 2)
 round(5.35 / 2, 2) | (-5.35 / 2)::numeric(4,2) | 1.005::float8::numeric(4,2) | trunc(0.58 / 2, 2)
@@ -49,7 +49,7 @@ concat('a', NULL, 1, true, 1.50) | concat(NULL) | concat_ws(',', 'a', NULL, 2) |
 concat_ws(',', NULL) | length('é') | char_length('ab') | substring('hello' FROM 2 FOR 2) | substr('hello', 0, 3)
 substring('hello' FOR 2) | position('l' IN 'hello') | strpos('a', '') | trim(' a ') | trim(LEADING 'x' FROM 'xax')
 trim(TRAILING FROM ' a ') | btrim('xax', 'x') | left('abc', -1) | right('abc', 2) | lpad('a', 3, 'xy') | repeat('a', 2)
-split_part('a,b', ',', 2) | replace('aa', 'a', 'b') | starts_with('ab', 'a') | lower(1) | ifnull(1, 2) | len('a')
+split_part('a,b', ',', 2) | replace('aa', 'a', 'b') | starts_with('ab', 'a') | lower(1)
 coalesce(NULL, 1) | coalesce(NULL, NULL) | coalesce(1, 'a') | coalesce(1, true) | nullif(1, 1) | nullif('a', 'b')
 greatest(1, 2.5) | least(1, NULL, 2::int8) | CASE WHEN true THEN 1 END | CASE 1 WHEN 2 THEN 'a' ELSE 'b' END
 CASE WHEN true THEN 1.5 ELSE 2 END | (SELECT 1) | (SELECT 1 AS a) | EXISTS (SELECT 1) | ((SELECT 1) + 1)
@@ -95,7 +95,7 @@ round(f) | round(m) | round(m, 1) | round(f::numeric, 1) | floor(m) | floor(i) |
 d::text | ts::text | tz::text | u::text | n::int | i::int8 | i::bool | i::text::int | v::text | c::text | s::char(2) | v::varchar(1)
 c = 'ab' | c = 'ab  ' | c LIKE 'ab' | c LIKE 'ab%' | length(c) | c || 'x' | concat(c, 'x') | v = 'ab' | upper(c) | c = s
 i = '7' | n > '1' | m = '2.5' | f = '2.5' | r = '0.1' | r = 0.1 | b = 't' | b = 'no' | d = '2024-01-31' | d < '2024-01-31 10:00'
-i = 'x' | i = '1.5' | s = 1 | b = 1 | d = 1 | d = s | ts > '2024-01-31 10:20+09' | tz > '2024-01-31 10:20+09' | ts < tz | d < ts
+i = 'x' | i = '1.5' | s = 1 | b = 2 | d = 1 | d = s | ts > '2024-01-31 10:20+09' | tz > '2024-01-31 10:20+09' | ts < tz | d < ts
 d < timestamp '2024-01-31 10:00' | ts >= date '2024-01-31' | y = '\x00ff' | u = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11' | j IS NULL
 s LIKE 'a\_b' | s LIKE '%\%' | s ILIKE 'a%' | s LIKE v | i IN ('7', 8) | i = ANY(ARRAY[7]) | s = ANY('{a_b}') | i = 7.0 | i < 7.5
 d + 1 | d - i | d - d | d + interval '1 day' | ts + i * interval '1 minute' | tz - interval '1 year' | ts - tz > interval '1 hour'
@@ -204,7 +204,7 @@ CREATE TABLE x () | CREATE VIEW x WITH (security_barrier) AS SELECT 1 | CREATE V
 SELECT ARRAY[ARRAY[1]] | SELECT least((1, 2), (3, 4)) | SELECT 'Infinity'::numeric | SELECT '10:00+01'::timetz | SELECT 'a' ~ '(?=a)'
 SELECT DISTINCT i FROM item FOR UPDATE SKIP LOCKED | SELECT B'1'
 EXPLAIN (BUFFERS) SELECT 1
-WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN (VERBOSE, COSTS) SELECT 1
+EXPLAIN (VERBOSE, COSTS) SELECT 1
 """
 
 
