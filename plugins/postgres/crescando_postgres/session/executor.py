@@ -202,7 +202,7 @@ class Executor:
         """Return whether the statement must join the store's transaction, unless it runs alone."""
         translated = plan.translated
         if translated.kind == "query":
-            return self.transaction.reads_snapshot or translated.is_locking
+            return self.transaction.reads_snapshot or translated.is_locking or translated.is_write
         if translated.kind == "explain":
             return self.transaction.reads_snapshot
         return translated.is_write or translated.tag == "EXECUTE" or type(plan.command) is AccessCommand
@@ -407,8 +407,9 @@ class Executor:
         if clock.path is not plan.path and translated.kind != "ddl":  # Likewise what its views read.
             clock = clock._replace(path=plan.path)
         values: Any = parameters[: len(translated.parameter_oids)]
+        if translated.is_write or not translated.is_direct:
+            clock = clock.started()  # Binding and defaults can read the time, which must not precede now().
         if not translated.is_direct:
-            clock = clock.started()  # Binding can read the time, which must not precede now().
             source, values = translated.source_for(parameters), clock.run(translated.bind, values, session)
         return clock, source, values, used
 
@@ -490,7 +491,7 @@ class Executor:
     async def copy_query(self, text: str, is_last: bool) -> Result:
         """Run the statement in ``COPY (...) TO``: a query, or a write with RETURNING."""
         plan = await self.plan_alone(text)
-        if plan.translated.kind not in _WRITES:
+        if not plan.translated.is_write or plan.translated.kind == "ddl":
             return await self.run(_only_query(plan), (), is_last)
         if not plan.fields:
             raise PgError("0A000", "COPY query must have a RETURNING clause")
@@ -797,6 +798,8 @@ def _lacks_data(text: str) -> bool:
 def _only_query(plan: Plan) -> Plan:
     if plan.translated.kind != "query":
         raise PgError("0A000", f"{plan.translated.tag} is not supported here; use a query")
+    if plan.translated.is_write:
+        raise PgError("0A000", "DECLARE CURSOR must not contain data-modifying statements in WITH")
     return plan
 
 
