@@ -6,10 +6,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
 from crescando.expressions.expression import Placeholder
 from crescando.query.bind.binder import QueryBinder, bind
+from crescando.query.bind.with_parts import Input, no_rows, parts_of
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk
@@ -19,6 +21,7 @@ from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.parser.reuse import REUSE
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
+from crescando.sql.writing_with import WRITING_WITH
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
@@ -38,6 +41,12 @@ def describe(
         return (ColumnDef(REUSE, DataType.STRING),)
     if parsed.tree.key in DEFINITIONS:
         return ()
+    if parsed.tree.key == WRITING_WITH:
+        results: dict[Input, Answer] = {}
+        for part in parts_of(parsed):
+            columns = describe(part.parsed(parsed, results), catalog, parameter_types)
+            results[Input(part)] = no_rows(columns)
+        return columns
     if parsed.tree.key not in WRITES:
         return _of_query(bind(parsed, catalog), samples(parsed, parameter_types or {}))
     if not (clause := parsed.tree.args.get("returning")):

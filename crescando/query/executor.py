@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import count
@@ -82,6 +82,7 @@ from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
+from crescando.sql.writing_with import WRITING_WITH
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
 
@@ -137,6 +138,10 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
         from crescando.query.writes.planner import plan_write
 
         return plan_write(context)
+    if tree.key == WRITING_WITH:
+        from crescando.query.writes.writing_with import WritingWith
+
+        return WritingWith(context, plan_statement)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
     context.parsed.own_tree()
@@ -166,21 +171,6 @@ def _is_shared_join(plan: SqlPlan) -> TypeGuard[SharedJoin]:
 
 def _is_transaction(dispatcher: Dispatcher) -> TypeGuard[TransactionDispatcher]:
     return dispatcher.is_transaction
-
-
-def _validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:
-    """Have a transaction validate the queries on which a write depends.
-
-    With row locks, READ COMMITTED does so only for a join, which computes values before it locks rows.
-    """
-    from crescando.query.writes.joined import JoinedWrite
-
-    if not (plan.is_write and _is_transaction(dispatcher)):
-        return nullcontext()
-    is_exempt = (
-        dispatcher.mode.locks and dispatcher.mode.is_read_committed and not dispatcher.mode.is_read_only
-    )
-    return nullcontext() if is_exempt and not isinstance(plan, JoinedWrite) else dispatcher.writing()
 
 
 def _take_snapshot(run: StatementRun) -> None:
@@ -629,7 +619,8 @@ class Executor:
                 values = plan.literals if isinstance(plan, _LiftedPlan) else params
                 if not (isinstance(plan := _shared(plan), WritePlan) and plan.is_immediate) or plan.functions:
                     break
-                announced.append(Announced(plan.request(values), plan, values))
+                request = CLOCK.get().started().run(plan.request, values)  # A default can read its start.
+                announced.append(Announced(request, plan, values))
         transaction.anticipate(announced)
         return len(announced)
 
@@ -794,7 +785,7 @@ class Executor:
         parsed, catalog = parsed_from(text), self.catalog()
         keys = parameter_keys(parsed)
         with self._dispatcher.on_cached_catalog():
-            if parsed.tree.key in WRITES:
+            if parsed.tree.key in (*WRITES, WRITING_WITH):
                 self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
             types = infer(parsed, catalog, given_types(keys, given))
             return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
@@ -992,22 +983,21 @@ class Executor:
             plan.has_run = True
         if plan.is_immediate or _is_shared_join(_shared(plan)):
             return plan.run(run, params)
-        from crescando.query.writes.base import WritePlan
+        from crescando.query.ddl.statements import Definition
+        from crescando.query.ddl.waiting import running_ddl
+        from crescando.query.writes.validation import validating
 
-        run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
+        run.is_ddl = plan.is_write and isinstance(plan, Definition)
         if run.is_ddl and run.planned_for:
             is_fetched = isinstance(run.planned_for, JustFetched)
             verified(run.dispatcher.backend.catalog() if is_fetched else run.catalog(), run.planned_for)
-        from crescando.query.ddl.statements import Definition
-        from crescando.query.ddl.waiting import running_ddl
-
         if isinstance(plan, Definition):
             if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
                 _take_snapshot(run)
-            with running_ddl(run, plan.parsed), _validating(plan, run.dispatcher):
+            with running_ddl(run, plan.parsed), validating(plan, run.dispatcher):
                 return plugins.Definitions().run(plan.run, run, params)
         _take_snapshot(run)
-        with _validating(plan, run.dispatcher):
+        with validating(plan, run.dispatcher):
             if plan.functions:  # It may plan some parts again.
                 return plan.functions.run(plan.run, run, params)
             return plan.run(run, params)

@@ -19,6 +19,7 @@ from crescando.query.bind.translate import check_args, label_of, name_of, named_
 from crescando.query.extras import has_duckdb
 from crescando.query.logical import walk
 from crescando.query.logical.errors import check_width, too_deep
+from crescando.query.logical.given_rows import query_of
 from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.locks import place_clauses
 from crescando.query.logical.plan import (
@@ -50,6 +51,9 @@ from crescando.query.logical.plan import (
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.tree import SET_OPERATIONS, Node, Parsed, RowLock
+
+GIVEN_ROWS = "given rows"
+"""The kind of a query whose `value` is its result."""
 
 _TAIL = ("order", "limit", "offset")
 _AROUND = ("with_", *_TAIL)
@@ -150,6 +154,8 @@ class QueryBinder:
 
     # Queries.
     def _query(self, node: Node, scope: NameScope, *handled: str) -> Query:
+        if node.key == GIVEN_ROWS:
+            return query_of(node.value, self.at(node))
         if node.key not in _CLAUSES:
             raise self._parsed.error(node, "expected a query")
         self._only(node, *_CLAUSES[node.key], *_AROUND, *handled)

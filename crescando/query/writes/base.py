@@ -62,6 +62,16 @@ _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The inputs of `rebind`, the request, and what turns its returned rows into the result."""
 
 
+def follow_versions(run: StatementRun, catalog: Catalog) -> None:
+    """Let a run continue with a catalog, or raise `TableChangedError` if a definition has changed."""
+    if run.planned_for:
+        current = {name: catalog.get(name) for name in run.planned_for}
+        for old, new in zip(run.planned_for.values(), current.values(), strict=True):
+            if old != new and not (old and new and has_same_definition(old, new)):
+                raise TableChangedError
+        run.planned_for = current
+
+
 class WritePlan(RequestPlan):
     """The base of INSERT, UPDATE and DELETE.
 
@@ -145,12 +155,7 @@ class WritePlan(RequestPlan):
 
     def rebound_write(self, run: StatementRun, catalog: Catalog) -> tuple[PlanContext, Write]:
         """Bind the statement again. Even an exact plan follows versions that differ only in their locks."""
-        if run.planned_for:
-            current = {name: catalog.get(name) for name in run.planned_for}
-            for old, new in zip(run.planned_for.values(), current.values(), strict=True):
-                if old != new and not (old and new and has_same_definition(old, new)):
-                    raise TableChangedError
-            run.planned_for = current
+        follow_versions(run, catalog)
         context = PlanContext(self._home, parsed_from(self._statement), catalog, self.is_exact)
         return context, bind_write(context.parsed, catalog)
 

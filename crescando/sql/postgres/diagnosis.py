@@ -16,10 +16,11 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.oids import type_name
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.statement_binder import StatementBinder
+from crescando.sql.postgres.statements import bind_data_statement
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import Value, rendered
-from crescando.sql.tree import BINARY, WRITES, Node
+from crescando.sql.tree import BINARY, Node
 
 LISTED_MAX = 5
 """The operations in a report, and the columns of each."""
@@ -63,12 +64,13 @@ class Diagnosis(StatementBinder):
         self._parameters_in: dict[Node, list[int]] = {}
         self._destinations: dict[int, ColumnDef] = {}
         self._seen: set[Node] = set()
-        self._table = ""
+        self._tables: dict[str, str] = {}
+        """The table of each assigned column; empty if the writes in WITH leave that open."""
         with suppress(PostgresError, RecursionError):
             reader = PostgresParser(text)
             body = reader.data_statement()
             super().__init__(text, schemas, oids, reader.n_parameters, system)
-            self.write(body) if body.key in WRITES else self.query(body)
+            bind_data_statement(self, body)
 
     def explain_literal(self, error: PostgresError) -> None:
         """Name the column for which a literal was rejected, if any."""
@@ -109,10 +111,10 @@ class Diagnosis(StatementBinder):
         found = list(dict.fromkeys(known + unknown))
         error.context = _listed([each.description for each in found], ", or ")
         if len(found) == 1 and found[0].column:
-            error.table, error.column = self._table, found[0].column
+            error.table, error.column = self._tables.get(found[0].column, ""), found[0].column
 
     def _locate(self, error: PostgresError, subject: str, column: ColumnDef) -> None:
-        error.table, error.column = self._table, column.name
+        error.table, error.column = self._tables[column.name], column.name
         error.context = f"{subject} for {_target(column)}"
         error.add_note(error.context)
 
@@ -148,7 +150,8 @@ class Diagnosis(StatementBinder):
 
     def _assigned(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
         result, kind = super()._assigned(value, schema, column), type_of(column)
-        self._table = schema.name
+        if self._tables.setdefault(column.name, schema.name) != schema.name:
+            self._tables[column.name] = ""
         self._targets.append((column, result.bare or result.node))
         for index in self._parameters_in.get(value.node, ()):
             self._destinations.setdefault(index, column)

@@ -11,11 +11,12 @@ from crescando.sql.postgres.scope import Scope, columns_of, position_of
 from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.values import Value
-from crescando.sql.postgres.writes import WriteBinder, inserted_columns, target_columns
+from crescando.sql.postgres.writes import inserted_columns, target_columns
+from crescando.sql.postgres.writing_with import WritingWithBinder
 from crescando.sql.tree import MERGE_ACTION, Match, Node, function, identifier, literal
 
 
-class StatementBinder(WriteBinder):
+class StatementBinder(WritingWithBinder):
     """Binds the tree of one statement. In the tree that it returns, each literal is a `LiteralSlot`."""
 
     _returning_scope: Scope | None = None

@@ -24,6 +24,7 @@ from crescando.sql.postgres import locales
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.other_types import resolve_other_types
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
 from crescando.sql.postgres.source_settings import types_within
@@ -36,10 +37,13 @@ from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import SET_OPERATIONS, Node
 from crescando.sql.view_locks import has_locking_view
+from crescando.sql.writing_with import WRITING_WITH, without_with, writes_in_with
 
 _WRITES = ("insert", "update", "delete", "merge")
-_DEFINITIONS = ("create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment")
 # fmt: off
+_DEFINITIONS = (
+    "create", "alter", "drop", "truncate", "vacuum", "analyze", "analyse", "reindex", "comment", "pragma",
+)
 _OTHERS = frozenset({
     "abort", "begin", "call", "checkpoint", "close", "cluster", "commit", "copy", "deallocate", "declare",
     "discard", "do", "end", "execute", "fetch", "grant", "import", "listen", "load", "move",
@@ -104,13 +108,12 @@ class Translated:
     """Those of the `outputs`, which each result needs."""
     is_padded: bool = False
     """Whether an output has a `ResultField.padded_width`."""
-    is_write: bool = field(init=False)
-    """Whether the statement can change the store."""
+    is_write: bool = False
+    """Whether the statement can change the store, as a query does that has a write in WITH."""
     is_direct: bool = field(init=False)
     """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
 
     def __post_init__(self) -> None:
-        self.is_write = self.kind in _WRITES or self.kind == "ddl"
         self.is_direct = self.specialized is None and not (
             self.checks or self.unused or self.derived or self.reads_session
         )
@@ -153,6 +156,7 @@ class Translated:
             plugin_types=self.plugin_types,
             names=self.names,
             is_padded=self.is_padded,
+            is_write=self.is_write,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -249,13 +253,16 @@ class Statement:
         binder = StatementBinder(self.text, schemas, oids, self.reader.n_parameters, system)
         body, inputs, binder.collated = self._body, binder.inputs, self.reader.collated
         binder.body = body
-        binder.collation = locales.default_collation(body, schemas, is_query=self.kind == "query")
+        resolve_other_types(self.reader, binder.names)
+        with_writes = writes_in_with(body)
+        is_query = self.kind == "query" and not with_writes
+        binder.collation = locales.default_collation(body, schemas, is_query=is_query)
         binder.names.require_own_database(is_used=self.kind == "ddl")
         try:
             if self.kind == "ddl":
                 tree, outputs = self._definition(binder)
             else:
-                tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
+                tree, outputs = bind_data_statement(binder, body)
         except RecursionError:
             raise _too_deep() from None
         except PostgresError as error:
@@ -290,7 +297,9 @@ class Statement:
             raise needs_server("a type such as regclass")
         if binder.has_effects and self._is_analyze:
             raise unsupported("a function with a side effect in EXPLAIN ANALYZE", "Omit ANALYZE.")
-        if binder.has_effects and self.kind not in ("query", "explain"):
+        if with_writes and self._is_analyze:
+            raise unsupported("EXPLAIN ANALYZE of a write in WITH", "Omit ANALYZE.")
+        if binder.has_effects and not (is_query or is_explain):
             raise unsupported("a function with a side effect in a write", "Call it in a query of its own.")
         absent = tuple(x for x, y in binder.used.items() if y is None and x.startswith(SCHEMA_ENTRY))
         shown = [Value.of(TEXT, "QUERY PLAN")] if is_explain else outputs
@@ -307,7 +316,7 @@ class Statement:
             {name: each for name, each in binder.used.items() if name not in absent},
             inputs.derived,
             is_locking,
-            tree.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
+            tree.this.name if self.kind == "ddl" and body.this else _target(tree),
             SESSION_KEY in template.keys,
             self.kind == "ddl"
             or (self.kind == "query" and names_unread_type(binder.used))
@@ -321,6 +330,7 @@ class Statement:
             plugin_types=binder.plugin_types,
             names=tuple(each.name for each in fields),
             is_padded=any(each.padded_width for each in fields),
+            is_write=not (is_query or is_explain),
         )
         return translated, None if self.kind == "ddl" else template
 
@@ -339,6 +349,21 @@ class Statement:
                 hint = "Create the view on the source, or write out the function's body."
                 raise unsupported("a function of the source in a local definition", hint)
         return self._body, []
+
+
+def _target(tree: Node) -> str:
+    """Return the table that a bound statement writes. That of the main statement takes precedence."""
+    parts = [tree.this, *writes_in_with(tree)] if tree.key == WRITING_WITH else [tree]
+    return next((each.this.name for each in parts if each.key in _WRITES), "")
+
+
+def bind_data_statement(binder: StatementBinder, body: Node) -> tuple[Node, list[Value]]:
+    """Bind a whole query or write, and return its tree and the columns that go to the client."""
+    if not writes_in_with(body):
+        return binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
+    clause = binder.writing_with(body)
+    main, outputs = bind_data_statement(binder, without_with(body))
+    return Node(WRITING_WITH, body.start, this=main, with_=clause), outputs
 
 
 def _check_source(binder: StatementBinder, tree: Node, outputs: Sequence[Value]) -> None:

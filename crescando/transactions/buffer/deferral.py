@@ -14,6 +14,9 @@ from crescando.transactions.buffer.layout import Values
 ConstraintName = tuple[str, str]
 """The names of a table and of one of its constraints."""
 
+UNTIL_STATEMENT_END: ConstraintName = ("", "")
+"""Stands for all foreign keys and deferrable constraints, which a statement of several writes defers."""
+
 ALL_ROWS: Values = ()
 """Stands for the values of a large write, so that the key is verified in all rows."""
 
@@ -57,6 +60,8 @@ class Deferral:
     def applies_to(self, table: str, key: ForeignKey | Unique) -> bool:
         """Return whether a constraint is deferred now."""
         modes = self._modes
+        if modes.get(UNTIL_STATEMENT_END):
+            return key.is_deferrable or isinstance(key, ForeignKey)
         return key.is_deferrable and modes.get((table, key.name), modes.get(None, key.is_deferred))
 
     def add(self, table: str, key: ForeignKey | Unique, values: Mapping[Values, bool]) -> None:

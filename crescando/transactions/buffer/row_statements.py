@@ -108,7 +108,7 @@ class _Statement:
         for at, (key, project) in enumerate(self._foreign):
             if not after or None in (new := project(after)) or (before and project(before) == new):
                 continue
-            if key.is_deferrable and tables.enforcement.deferred.applies_to(self._layout.schema.name, key):
+            if tables.enforcement.deferred.applies_to(self._layout.schema.name, key):
                 deferred.append((key, new))
             elif not (yield from self._has_parent(at, new, tables)):
                 return False

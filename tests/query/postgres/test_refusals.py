@@ -8,7 +8,7 @@ from crescando.errors import PostgresError
 REFUSED = {
     "an alias after USING": "SELECT j.a FROM t JOIN t u USING (a) AS j",
     "ROWS FROM": "SELECT * FROM ROWS FROM (generate_series(1, 2))",
-    "a write in WITH": "WITH m AS (MERGE INTO t USING t u ON true WHEN MATCHED THEN DELETE) SELECT 1",
+    "EXPLAIN ANALYZE of a write in WITH": "EXPLAIN ANALYZE WITH d AS (DELETE FROM t) SELECT 1",
     "GROUP BY DISTINCT": "SELECT a FROM t GROUP BY DISTINCT a",
 }
 
