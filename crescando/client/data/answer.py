@@ -126,6 +126,11 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     def _pieces(self) -> Iterator[Answer]:
         """Yield the rows in parts that can be converted on their own."""
+        if not self.names:
+            yield from (
+                self.slice(start, start + CHECKED_ROWS) for start in range(0, len(self), CHECKED_ROWS)
+            )
+            return
         for page in self._pages():
             whole = Answer(self.position, self.latest, PagedBlock.whole(self.names, [page]))
             if len(whole) <= CHECKED_ROWS:
@@ -263,7 +268,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     def _head(self) -> list[Column]:
         first = self._pages()[0]
-        columns = first if len(first[0]) >= min(len(self), ROWS_SHOWN) else self._columns
+        columns = first if not first or len(first[0]) >= min(len(self), ROWS_SHOWN) else self._columns
         return [take(widened(x.slice(0, ROWS_SHOWN)), np.arange(min(len(x), ROWS_SHOWN))) for x in columns]
 
     def _summary(self) -> str:

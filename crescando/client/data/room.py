@@ -43,4 +43,4 @@ def frame_bytes(pages: Iterable[Page]) -> int:
 
 def row_bytes(page: Page) -> int:
     """Estimate the size of a page as tuples."""
-    return array_bytes([page]) + len(page[0]) * (len(page) + 1) * _OBJECT_BYTES
+    return array_bytes([page]) + (len(page[0]) if page else 0) * (len(page) + 1) * _OBJECT_BYTES

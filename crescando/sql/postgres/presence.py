@@ -18,7 +18,7 @@ def with_presence(node: Node, scope: Scope) -> Node:
         args["this"] = with_presence(node.this, scope)
         columns = None
     result = Node(node.key, node.start, node.value, **args)
-    if columns:
+    if columns is not None:
         result = _marked(result, [each.node for each in columns])
     if joins:
         result.args["joins"] = [with_presence(each, scope) for each in joins]

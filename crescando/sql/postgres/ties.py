@@ -30,7 +30,8 @@ def has_ties(query: Node) -> bool:
     if limit.expression.unnest().key == "null":
         raise PostgresError("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
     if query.value:
-        raise unsupported("WITH TIES with a locking clause", "Lock the rows in an enclosing query.", position)
+        hint = "Select the keys in a subquery of IN, and lock their rows in the enclosing query."
+        raise unsupported("WITH TIES with a locking clause", hint, position)
     return True
 
 

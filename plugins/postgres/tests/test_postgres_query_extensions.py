@@ -13,6 +13,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 from test_postgres_query_forms import differences, result
 
 import crescando
+from crescando.client.data.answer import CHECKED_ROWS
 from tests.query.composed.comparison import canonical_rows
 from tests.scale import scaled
 
@@ -44,6 +45,7 @@ SELECT count(*) FROM (SELECT FROM sites) s NATURAL JOIN visits
 SELECT site FROM sites s, LATERAL (SELECT FROM visits WHERE site = s.site AND no < 3) v ORDER BY 1
 WITH few AS (SELECT FROM sites) SELECT count(*) FROM few a, few b
 WITH few AS (SELECT FROM sites) SELECT * FROM few
+SELECT count(s) FROM sites LEFT JOIN (SELECT) s ON site = 1
 SELECT EXISTS (SELECT), EXISTS (SELECT FROM sites EXCEPT SELECT FROM visits) AS other
 SELECT (SELECT FROM sites)
 SELECT 1 IN (SELECT FROM sites)
@@ -280,6 +282,13 @@ def test_generated_queries_agree_on_three_partitions(both):
                 expected = canonical_rows(both[1].execute(standard))
                 assert canonical_rows(transaction.sql(query).rows()) == expected, query
                 transaction.rollback()
-        answer = store.sql("SELECT FROM visits WHERE no < ?", [3])
-        assert (answer.names, answer.rows(), len(answer)) == ((), [(), ()], 2)
-        assert store.describe("SELECT FROM visits").columns == ()
+
+
+@pytest.mark.parametrize("n_rows", [0, 2, CHECKED_ROWS + 1])
+def test_an_answer_can_have_no_columns(n_rows):
+    query = "SELECT FROM generate_series(1, ?)"
+    with crescando.open(dialect="postgres") as store:
+        answer = store.sql(query, [n_rows])
+        assert store.describe(query).columns == answer.names == ()
+    assert answer.rows() == list(answer) == [()] * n_rows
+    assert f"[{n_rows:,} rows" in repr(answer)
