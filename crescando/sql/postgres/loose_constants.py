@@ -42,9 +42,9 @@ def adapted(value: Value, kind: Type) -> Value:
     return value
 
 
-def adapted_operands(values: Sequence[Value]) -> Sequence[Value]:
-    """Adapt the operands of an operator to a Boolean or to bytes among them."""
-    kind = next((each.type for each in values if each.type in (BOOL, BYTEA)), None)
+def adapted_operands(values: Sequence[Value], kinds: Sequence[Type] = (BOOL, BYTEA)) -> Sequence[Value]:
+    """Adapt the operands of an expression to the first of them that has one of `kinds`."""
+    kind = next((each.type for each in values if each.type in kinds), None)
     return [adapted(each, kind) for each in values] if kind else values
 
 

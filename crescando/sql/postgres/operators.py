@@ -210,7 +210,7 @@ def among(value: Value, items: Sequence[Value]) -> Node:
 
 def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value]], Node]) -> Value:
     """Bind an expression that yields one of its operands, such as CASE."""
-    values, kind = unified(choices, place)
+    values, kind = unified(loose_constants.adapted_operands(choices, [BYTEA]), place)
     meaning = meanings.common(choices) if meanings.has_strings(kind) else None
     if meaning and meaning.source_type == meanings.MONEY:  # A constant must be printed as an amount.
         values = [meanings.restored(meanings.reversible_key(x, meaning).node, kind, meaning) for x in values]
@@ -275,8 +275,7 @@ def other(a: Value, symbol: str, b: Value) -> Value:
 
 
 def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
-    if BYTEA in (a.type, b.type):
-        a, b = loose_constants.adapted_operands((a, b))
+    a, b = loose_constants.adapted_operands((a, b), [BYTEA])
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
     is_printable = kinds & {"string", "unknown"} or kinds <= _CONCATENATED

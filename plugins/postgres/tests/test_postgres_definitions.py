@@ -160,8 +160,16 @@ def test_views_of_the_stores_dialect_keep_their_meaning(ours, referee, server):
     assert not losses, "\n".join(losses)
 
 
+@pytest.mark.parametrize("output", ["arg_max(s, i)", "lag(s) IGNORE NULLS OVER (ORDER BY id DESC)", "f % 2"])
+def test_a_view_with_what_postgresql_lacks_can_be_restored_here(ours, server, output):
+    server.store.sql(f"CREATE VIEW native AS SELECT {output} AS x FROM item")
+    expected, sql = _rows(ours, "TABLE native"), _definitions(ours, "native")[0]
+    server.store.sql("DROP VIEW native")
+    assert _rows(ours, sql) == expected
+
+
 def test_a_view_without_an_equivalent_cannot_be_restored(ours, referee, server):
-    server.store.sql("CREATE VIEW peculiar AS SELECT arg_max(s, i) FROM item")
+    server.store.sql("CREATE VIEW peculiar AS SELECT first_mode(s) FROM item")
     sql = _definitions(ours, "peculiar")[0]
-    assert "crescando_sql('SELECT arg_max(s, i) FROM item')" in sql
+    assert "crescando_sql('SELECT first_mode(s) FROM item')" in sql
     assert [outcome(each, sql).sqlstate for each in (ours, referee)] == ["42883", "42883"]

@@ -43,6 +43,7 @@ QUERIES = {
         (1,),
     ],
     "SELECT y || x'0A', x'01'::bytea FROM t WHERE y = x'00ff'": [(b"\x00\xff\n", b"\x01")],
+    "SELECT ifnull(y, x'') FROM t WHERE id = 3": [(b"",)],
 }
 
 ERRORS = {
@@ -58,6 +59,8 @@ ERRORS = {
     "SELECT b = 2 FROM t": ("42883", "operator does not exist: boolean = integer"),
     "SELECT b = n FROM t": ("42883", "operator does not exist: boolean = integer"),
     "SELECT x'00ff'": ("0A000", "bit"),
+    "SELECT x'ff'::int": ("0A000", "bit string"),
+    "SELECT length(x'ff')": ("42883", r"function length\(bit\)"),
     "SELECT 'a' || x'00ff'": ("0A000", "bit"),
     "SELECT y = x'0g' FROM t": ("22P02", '"g" is not a valid hexadecimal digit'),
 }
