@@ -138,17 +138,15 @@ def _aggregate(name: str, arguments: Sequence[Value], call: Call) -> Value | Non
         values.append(value)
     if entry.has_constant and values[1:]:
         values[1] = Value(resolved(values[1].bare or values[1].node), values[1].type)
-    elif values[1:]:
+    elif values[1:]:  # The sort key of arg_min or arg_max.
         values[1] = keyed(values[1], is_ordered=True)
     if name == "quantile_disc" and keyed(values[0], is_ordered=True) is not values[0]:
         raise unsupported(f"{name} of these values", "Use percentile_disc.")
-    first = values[0].type
-    own = first if first.name == "bpchar" else first.base
-    return Value(
-        call(name, values),
-        _type(entry.result) if entry.result else own,
-        is_wide=not entry.result and values[0].is_wide,
-    )
+    node, first = call(name, values), values[0]
+    if entry.result:
+        return Value(node, _type(entry.result))
+    # Only its length restores the padding of a char(n).
+    return Value(node, first.type if first.type.name == "bpchar" else first.type.base, is_wide=first.is_wide)
 
 
 _RULES: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {

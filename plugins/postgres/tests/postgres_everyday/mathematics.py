@@ -169,7 +169,7 @@ FORMS = """
 <float8> * <price> / 3 + 0.5
 <numeric> / <x>
 <float4> * '0.1'
-<float8> % <float8>
+<float8> & <float8>
 <float8>::text
 <float4>::varchar || <float8>
 <float8>::float4
