@@ -215,7 +215,7 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
     unchecked = {
         type_of(x) for table in tables if not table.view for x in table.columns if not x.is_normalised
     }
-    columns, visible = [], []
+    columns, visible = list[Node](), list[Value]()
     for index, each in enumerate(renamed(outputs, [each.name for each in declared])):
         columns.append(declared[index] if index in typed else Node("add column", this=identifier(each.name)))
         visible.append(Value.of(typed.get(index, each.type), each.name))

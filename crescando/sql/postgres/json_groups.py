@@ -21,7 +21,7 @@ from crescando.sql.tree import QUERIES, Node, binary, connected, function, liter
 def is_document(value: Value) -> bool:
     """Return whether equal values can have different strings.
 
-    As in release 0.4.0, ``json`` can be grouped, and compares as a string.
+    Unlike in PostgreSQL, ``json`` can be grouped. It compares as a string, as in the store's dialect.
     """
     if value.type.fields is not None:
         return rows.is_spelled_freely(value)

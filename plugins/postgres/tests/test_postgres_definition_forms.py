@@ -60,6 +60,11 @@ SCRIPTS = {
         CREATE TABLE IF NOT EXISTS counted_id_seq (n int)
         SELECT last_value FROM counted_id_seq
     """,
+    "the scope and types of a join": """
+        SELECT * FROM (VALUES (1)) a (x), (VALUES (1)) b (y) JOIN (VALUES (1)) c (z) ON x = z
+        SELECT * FROM (SELECT '1'::json j) a JOIN (SELECT '1'::json j) b USING (j)
+        SELECT 1 BETWEEN '0.5' AND 1.5
+    """,
     "the names of users come first": """
         SELECT 1::int unsigned, 2::int enforced, 'a'::bytea normalized
         CREATE TYPE double AS ENUM ('two')

@@ -93,6 +93,12 @@ def archive(ours, server, tmp_path_factory):
     return path
 
 
+@pytest.fixture(scope="module")
+def their_owner(server):
+    """Create the role that owns the objects in PostgreSQL's dumps."""
+    psql(server.conninfo, "CREATE ROLE bench SUPERUSER")
+
+
 def test_postgresql_restores_a_dump(archive, postgres, theirs, expected):
     run("pg_restore", "-d", target := new_database(postgres), archive)
     assert statements(target) == statements(theirs)
@@ -100,6 +106,7 @@ def test_postgresql_restores_a_dump(archive, postgres, theirs, expected):
     assert behavior(target) != expected  # The comparison notices other rows and keys.
 
 
+@pytest.mark.usefixtures("their_owner")
 def test_a_dump_of_postgresql_is_restored(server, theirs, expected):
     assert behavior(new_database(server.conninfo, run("pg_dump", theirs))) == expected
 
@@ -112,6 +119,7 @@ def test_the_server_restores_its_own_dump(archive, server, expected, option):
 
 @full_only
 @pytest.mark.parametrize("options", [["-e"], ["-1", "--if-exists"]])
+@pytest.mark.usefixtures("their_owner")
 def test_clean_replaces_existing_objects(server, theirs, expected, tmp_path, options):
     run("pg_dump", "-Fc", "-f", tmp_path / "archive", theirs)
     target = new_database(server.conninfo, SCRIPT)
@@ -121,6 +129,7 @@ def test_clean_replaces_existing_objects(server, theirs, expected, tmp_path, opt
 
 
 @full_only
+@pytest.mark.usefixtures("their_owner")
 def test_create_makes_the_database(server, postgres, ours, theirs, expected):
     for source, target in ((ours, postgres), (theirs, server.conninfo)):
         psql(source, f"COMMENT ON DATABASE {(name := source.rpartition('=')[2])} IS 'shop'")
