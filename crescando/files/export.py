@@ -272,7 +272,9 @@ def _table(format: str, is_paged: bool, page: Answer) -> Any:
 def _write(
     pages: Iterator[Answer], stream: Any, format: str, raw: bool, marks_empty: bool, is_paged: bool = False
 ) -> None:
-    first, kinds = _table(format, is_paged, page := next(pages)), page.types
+    if not (page := next(pages)).names:
+        raise FileError(f"a result without columns cannot be written as {format}; select a column")
+    first, kinds = _table(format, is_paged, page), page.types
     names, tables = (
         unique_names(first.column_names),
         chain([first], map(partial(_table, format, is_paged), pages)),

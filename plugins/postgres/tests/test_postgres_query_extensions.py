@@ -5,6 +5,7 @@ A query with syntax that PostgreSQL lacks is compared with its standard form.
 
 # ruff: noqa: E501
 
+from io import BytesIO
 from random import Random
 
 import psycopg
@@ -14,6 +15,8 @@ from test_postgres_query_forms import differences, result
 
 import crescando
 from crescando.client.data.answer import CHECKED_ROWS
+from crescando.errors import FileError
+from crescando.files import write_answer
 from tests.query.composed.comparison import canonical_rows
 from tests.scale import scaled
 
@@ -291,4 +294,6 @@ def test_an_answer_can_have_no_columns(n_rows):
         answer = store.sql(query, [n_rows])
         assert store.describe(query).columns == answer.names == ()
     assert answer.rows() == list(answer) == [()] * n_rows
-    assert f"[{n_rows:,} rows" in repr(answer)
+    assert f"[{n_rows} rows" in repr(answer)
+    with pytest.raises(FileError, match="without columns"):
+        write_answer(answer, BytesIO(), "csv")
