@@ -173,7 +173,10 @@ def test_rows_without_columns_pass_through_the_protocol(both):
         prepared = connection.execute("SELECT FROM visits WHERE no < %s", [3], prepare=True, binary=True)
         with connection.transaction(), connection.cursor("named") as cursor:
             fetched = cursor.execute("SELECT FROM sites").fetchmany(2)
-        return prepared.fetchall(), prepared.description, prepared.statusmessage, fetched
+        # The cached description of a command must not be taken for that of such a query, nor vice versa.
+        statements = ["SELECT FROM sites", "DELETE FROM sites WHERE false"]
+        statuses = [connection.execute(x, prepare=True).pgresult.status for x in statements]
+        return prepared.fetchall(), prepared.description, prepared.statusmessage, fetched, statuses
 
     assert read(both[0]) == read(both[1])
 

@@ -55,7 +55,7 @@ FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 128, 8192, 256 * 1024
 _COPY_KINDS = (messages.COPY_DATA, messages.COPY_DONE, messages.COPY_FAIL)
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=1024, typed=True)  # The fields of a query without columns equal those of a command.
 def _row_description(fields: Fields, formats: tuple[int, ...]) -> bytes:
     if not fields:
         return messages.NO_DATA
