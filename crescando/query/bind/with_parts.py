@@ -125,8 +125,11 @@ def bind_parts(statement: Parsed, catalog: Catalog) -> list[Query | Write]:
     plans, results = list[Query | Write](), dict[Input, Answer]()
     for part in parts_of(statement):
         parsed = part.parsed(statement, results)
-        bound = (bind_write if part.is_write else bind)(parsed, catalog, expands_views=False)
-        names = bound.names if isinstance(bound, Query) else [each.name for each in bound.columns()]
+        if part.is_write:
+            plans.append(write := bind_write(parsed, catalog, expands_views=False))
+            names = [each.name for each in write.columns()]
+        else:
+            plans.append(query := bind(parsed, catalog, expands_views=False))
+            names = query.names
         results[Input(part)] = no_rows([ColumnDef(each, DataType.STRING) for each in names])
-        plans.append(bound)
     return plans

@@ -123,8 +123,9 @@ def generated(rng: Random) -> str:
             [
                 f"SELECT t.id, t.n {rows}",
                 f"SELECT s.id, t.n FROM {source} LEFT JOIN {stored} t USING (id) WHERE {after} AND s.id > 0",
-                f"UPDATE tag t SET n = n + {rng.choice([1, 7, 970])} WHERE {after} AND {test} RETURNING id, n",
+                f"UPDATE tag t SET n = n + {rng.randint(1, 9)} WHERE {after} AND {test} RETURNING id, n",
                 f"UPDATE line SET n = n + 1 WHERE {after} AND no = 1 RETURNING post AS id, n",
+                f"INSERT INTO line SELECT {rng.randint(1, 8)}, 1, 0 WHERE {after} RETURNING post AS id, n",
                 f"DELETE FROM tag t WHERE {after} AND {test} RETURNING id, n",
                 f"INSERT INTO tag (id, n) SELECT t.id + {rng.randint(0, 9)}, max(t.n) {rows} GROUP BY t.id "
                 "ON CONFLICT DO NOTHING RETURNING id, n",

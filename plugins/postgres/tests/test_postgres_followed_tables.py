@@ -44,6 +44,7 @@ def test_writes_are_refused(followed, autocommit):
         "INSERT INTO t VALUES (5)",
         "INSERT INTO t SELECT generate_series(1, 20000)",
         "DELETE FROM t WHERE k = 0",
+        "WITH d AS (DELETE FROM t RETURNING k) SELECT * FROM d",
         "TRUNCATE t",
     ):
         with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="follows another database"):

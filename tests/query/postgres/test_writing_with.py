@@ -81,7 +81,7 @@ def test_it_counts_as_a_write(store):
     assert sqlstate(store.stream, COUNT, [1]) == "42809"
     with store.subsession(read_only=True) as reader:
         assert sqlstate(reader.sql, COUNT, [1]) == "25006"
-    with store.snapshot() as snapshot:
+    with store.pin("a") as snapshot:
         assert sqlstate(snapshot.sql, COUNT, [1]) == "25006"
     store.sql("BEGIN READ ONLY")
     assert sqlstate(store.sql, COUNT, [1]) == "25006"
