@@ -52,6 +52,7 @@ from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import parsed_from
+from crescando.sql.clock import CLOCK
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import is_starved, retrying, statement_mode
@@ -339,7 +340,8 @@ class WritePlan(RequestPlan):
         empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
         for term in terms:
             RowEvaluator(names, empty, "RETURNING", values).compute(term)
-        return self.functions.bound_to(compute) if self.functions else compute
+        clocked = partial(CLOCK.get().run, compute)  # The handle may compute it in another thread.
+        return self.functions.bound_to(clocked) if self.functions else clocked
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
         """See `Rebindable.rebind`."""
