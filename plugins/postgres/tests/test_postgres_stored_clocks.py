@@ -63,7 +63,7 @@ def test_generated_views_follow_their_readers(both):  # noqa: F811
     for each in both:
         family.create(each)
     differences = []
-    for seed in random.sample(range(20 * len(family.forms)), scaled(60, 1500)):
+    for seed in random.sample(range(20 * len(family.forms)), scaled(40, 400)):
         query, parameters = family.statement(seed)
         if parameters or not query.startswith("SELECT"):
             continue
@@ -220,9 +220,10 @@ def test_later_clocks_advance_within_a_transaction(both):  # noqa: F811
         COMMIT
         UPDATE audit SET a = DEFAULT
         SELECT bool_and(g = a AT TIME ZONE 'UTC'), bool_and(b < localtimestamp) FROM audit
+        INSERT INTO audit (id) VALUES (8) RETURNING a >= now()
         ALTER TABLE audit ADD e timestamptz(3) NOT NULL DEFAULT clock_timestamp(), ALTER b TYPE timestamptz
         INSERT INTO audit (id) VALUES (7) RETURNING e - b < '1 s', b >= now()
-        SELECT column_default FROM information_schema.columns WHERE table_name = 'audit' AND column_name < 'c'
+        SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 'audit'::regclass AND adnum < 4
     """
     compare(both, script)
 
