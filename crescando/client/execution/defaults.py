@@ -22,7 +22,7 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.current_values import CurrentValues
-from crescando.client.execution.sequences import next_values
+from crescando.client.execution.sequences import values_in_turn
 from crescando.client.futures.waiting import Steps
 from crescando.common.dates import dt
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -194,16 +194,11 @@ def sequence_defaults(
     waits: bool = True,
 ) -> Steps[dict[str, Column]]:
     """Evaluate each default that `needs_sequence` a number of times. The holder of a lock must not wait."""
-    defaults = {}
-    for column, n in counts.items():
-        numbers = []
-        for name in _sequences_in(column.default):
-            sequence, values = yield from next_values(backend, name, n, current, waits=waits)
-            numbers.append(values)
-            if current and values:
-                current.record(*sequence, values[-1])
-        defaults[column.name] = _of_numbers(column, numbers)
-    return defaults
+    calls = [(name, n) for column, n in counts.items() for name in _sequences_in(column.default)]
+    taken = iter((yield from values_in_turn(backend, calls, current, waits=waits)))
+    return {
+        each.name: _of_numbers(each, [next(taken) for _ in _sequences_in(each.default)]) for each in counts
+    }
 
 
 def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:

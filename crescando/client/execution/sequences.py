@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+import numpy as np
+
 from crescando.catalog.sequences import Sequence, find_sequence
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.current_values import CurrentValues
@@ -65,6 +67,26 @@ def next_values(
                 values += taken.result()
             return sequence, values
         sequence = None
+
+
+def values_in_turn(
+    backend: Backend, calls: list[tuple[str, int]], session: CurrentValues | None, *, waits: bool
+) -> Steps[list[list[int]]]:
+    """Return the values of each call, which is a sequence's name and a number of rows.
+
+    As in PostgreSQL, the calls of one sequence take turns: two calls for two rows get 1, 3 and 2, 4.
+    """
+    taken: list[list[int]] = [[] for _ in calls]
+    for name in dict.fromkeys(name for name, _ in calls):
+        counts = {at: n_rows for at, (each, n_rows) in enumerate(calls) if each == name}
+        sequence, values = yield from next_values(backend, name, sum(counts.values()), session, waits=waits)
+        if session and values:
+            session.record(*sequence, values[-1])
+        rows = np.concatenate([np.arange(n_rows) for n_rows in counts.values()])
+        callers = np.repeat(list(counts), list(counts.values()))[np.argsort(rows, kind="stable")]
+        for at in counts:
+            taken[at] = np.array(values, np.int64)[callers == at].tolist()
+    return taken
 
 
 def set_value(

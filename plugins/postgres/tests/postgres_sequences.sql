@@ -223,3 +223,9 @@ COMMIT
 INSERT INTO j DEFAULT VALUES RETURNING *
 DROP TABLE j
 SELECT nextval('j_keys')
+CREATE SEQUENCE turns
+CREATE TABLE pairs (a int DEFAULT nextval('turns'), b int DEFAULT nextval('turns') * 100 + nextval('turns'), c int)
+INSERT INTO pairs (c) VALUES (1), (2) RETURNING a, b
+INSERT INTO pairs (c) SELECT generate_series(1, 3) RETURNING a, b
+INSERT INTO pairs VALUES (DEFAULT, DEFAULT), (DEFAULT, 0) RETURNING a, b
+SELECT currval('turns')
