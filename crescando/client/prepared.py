@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -72,6 +72,9 @@ class _Origin(msgspec.Struct, frozen=True):
     schema: TableSchema
     statement: ResolvedStatement
     functions: plugins.Definitions
+
+    is_table_call: ClassVar[bool] = True
+    """See `row_draws.needs_search`."""
 
     def handle_maker(self) -> Callable[[Any], Any]:
         if self.statement.finish is not None:

@@ -13,6 +13,7 @@ from crescando.client.execution.claims import identities_of, logged_keys
 from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.merge import Resent
+from crescando.client.execution.row_draws import needs_search
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.engine.statement.shape import Kind
@@ -27,7 +28,7 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.protocol.commits import require_writable
-from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
@@ -39,6 +40,7 @@ from crescando.transactions.buffer.layout import layout_of
 from crescando.transactions.buffer.locking_overlay import LockingOverlay
 from crescando.transactions.buffer.overlay import Mark, Overlay
 from crescando.transactions.buffer.read_point import Repeats
+from crescando.transactions.buffer.repeated_rows import needs_numbers, write_numbering
 from crescando.transactions.buffer.row_statements import ByKey, row_statement
 from crescando.transactions.commit.certification import validate_read_only
 from crescando.transactions.locks.locking_reads import read_locked
@@ -265,6 +267,8 @@ class StatementRunner:
             yield from work.spill([buffered], takes_turn=False)
             overlay, parts = self._redirected(overlay, parts)
         is_single = len(parts) == len(parts[0]) == 1 and not (first.shape.columns or first.numbered)
+        if is_single and needs_search(first, sources[0]):  # A staged change cannot number equal rows.
+            is_single = not (yield from needs_numbers(work.home, [first], self._search))
         if not is_single and (not write_paths.is_large_insert(parts) or depends_on_rows(first)):
             may_be_divided = len(parts) > 1 and getattr(sources[0], "may_be_divided", False)
             rows_max = write_paths.LARGE_ROWS if may_be_divided else None
@@ -478,6 +482,8 @@ class StatementRunner:
         write: Write = overlay.write
         if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
             write = partial(write_resolving, overlay, self._work.backend)
+        elif not schema.declared_key and any(map(needs_search, (each[0] for each in parts), sources)):
+            write = partial(write_numbering, overlay, self._work.home, self._search)
         if not schema.is_constrained:
             return write(writes, skips_duplicates)
         return self._work.enforcement.write(
@@ -487,6 +493,12 @@ class StatementRunner:
             skips_duplicates=skips_duplicates,
             checks_skipped_rows=getattr(sources[0], "checks_skipped_rows", True),
         )
+
+    def _search(self, request: Request) -> Steps[ReadOutcome]:
+        """Read for `repeated_rows`. The write itself records or locks the rows that it changes."""
+        self._work.check_schema(request)
+        outcomes = yield from self._work.overlay_for(request).read_unrecorded(self._sender, [[request]])
+        return outcomes[0]
 
     def read_together(self, requests: Sequence[Request], is_recorded: bool) -> Steps[list[Any]]:
         """Read any tables in a single state."""

@@ -39,6 +39,7 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
+from crescando.client.execution.row_draws import draws_without_key
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.execution.write_sizes import PIPELINED_MAX, may_be_large
 from crescando.client.futures.pending import Pending, copied_error
@@ -616,6 +617,7 @@ def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = Fa
         or ((request.is_atomic or dispatcher.atomic_statements) and dispatcher.order.needs_planning(request))
         or (request.shape.assignments and _has_checked_strings(request.shape))
         or (request.shape.returning and dispatcher.order.may_return_much(request))
+        or draws_without_key(request.shape, schema)
     ):
         return True
     if (
@@ -626,7 +628,10 @@ def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = Fa
         return True
     steps = request.steps
     return bool(steps) and any(
-        (x.schema is not None and x.schema.has_rules) or x.shape.returning or _has_checked_strings(x.shape)
+        (x.schema is not None and x.schema.has_rules)
+        or x.shape.returning
+        or _has_checked_strings(x.shape)
+        or draws_without_key(x.shape, x.schema)
         for x in steps
     )
 

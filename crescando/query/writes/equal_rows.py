@@ -1,29 +1,24 @@
 """Gives the equal rows of a table without a key their own random values.
 
 Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
-there are any, it runs in a transaction, which numbers them; see `transactions.buffer.equal_rows`. A write
-that is too large for that is a merge or, where that is impossible, remains one request and logs a warning.
+there are any, it runs in a transaction, which numbers them; see `transactions.buffer.repeated_rows`. A
+write that is too large for that is a merge or, where that is impossible, remains one request and warns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Any, NamedTuple, NoReturn
-
-import numpy as np
-from msgspec.structs import replace
+from functools import partial
+from typing import Any, NoReturn
 
 from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
-from crescando.client.execution.merge import rows_answer
+from crescando.client.futures.waiting import Steps, wait
 from crescando.common.logs import get_logger
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
-from crescando.errors import ReadFailedError, TableChangedError
+from crescando.errors import TableChangedError
 from crescando.expressions.draws import DRAWS, has_draws
-from crescando.protocol.requests import Request
+from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
@@ -31,23 +26,16 @@ from crescando.query.logical.writes import Change
 from crescando.query.writes.change import UpdateOrDelete
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS
 from crescando.query.writes.table_lock import locked_for_write
-from crescando.schema import DataType
-from crescando.sql.constant import INT64_MAX
 from crescando.transactions import write_paths
-from crescando.transactions.atomic.infallible import is_total
-from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately
-from crescando.transactions.buffer.layout import condition, conjunction, layout_of
+from crescando.transactions.buffer.repeated_rows import find_repeats, numbered
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.errors import declining
 from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _log = get_logger(__name__)
 
-_SLICE_MIN = 1 << 56
-"""The narrowest range of hashes that is read by itself."""
-
 _REPEATED = "\0repeated rows"
-"""The parameter with a seed and the hashes of the rows that occur more than once."""
+"""The parameter with the `RepeatedRows`."""
 
 
 def draws_for_equal_rows(change: Change) -> bool:
@@ -60,14 +48,6 @@ def draws_for_equal_rows(change: Change) -> bool:
         return True
     defaulted = [column for (column,), value in change.assignments if value is None and column.default]
     return any(has_draws(default_expression(column)) for column in defaulted)
-
-
-class _Candidates(NamedTuple):
-    """The rows that a write may match."""
-
-    n_rows: int
-    n_repeated: int
-    repeated_hashes: list[int]
 
 
 class RandomChange(UpdateOrDelete):
@@ -84,28 +64,26 @@ class RandomChange(UpdateOrDelete):
 
     def send(self, run: StatementRun, params: Any) -> Any:
         """See `WritePlan.send`."""
-        seed = int.from_bytes(run.dispatcher.nonce()[:7])
-        write, is_alone = self.request(params), run.dispatcher.home is run.dispatcher
-        found = self._candidates(run, write, seed)
-        if not found.n_repeated:
+        search = find_repeats(run.dispatcher, self.request(params), partial(_read, run))
+        repeats = wait(search, run.left_s, what="the statement")
+        if not repeats.n_rows:
             return super().send(run, params)
-        rows_max = write_paths.BUSY_ROWS
-        is_few = found.n_repeated <= rows_max and (
-            found.n_rows <= rows_max or self._matches_few(run, write, seed)
-        )
-        values = ParamValues({**self.values(params), _REPEATED: (seed, tuple(found.repeated_hashes))})
+        values = ParamValues({**self.values(params), _REPEATED: repeats})
+        is_alone = run.dispatcher.home is run.dispatcher
 
         def attempt(choice: Choice) -> Any:
             if choice.route is Route.STAGED:
                 with declining(*AVOIDED_BY_REQUESTS):
                     return self.stage(run, params, takes_turn=choice.is_last)
             if choice.is_last:
-                return self.current(run)._send_with_shared_values(run, params, found.n_repeated)
+                return self.current(run)._send_with_shared_values(run, params, repeats.n_rows)
             return (
                 self.run_in_transaction(run, values) if is_alone else UpdateOrDelete.send(self, run, values)
             )
 
-        facts = WriteFacts(Form.NUMBERED, True, found.n_repeated if is_few else rows_max + 1)
+        facts = WriteFacts(
+            Form.NUMBERED, True, repeats.n_rows if repeats.is_few else write_paths.BUSY_ROWS + 1
+        )
         return write_paths.run_routes(facts, attempt)
 
     def _send_with_shared_values(self, run: StatementRun, params: Any, n_repeated: int) -> Any:
@@ -117,82 +95,22 @@ class RandomChange(UpdateOrDelete):
         )
         return super().send(run, params)
 
-    def _hash(self, seed_index: int) -> Term:
-        refs = layout_of(self._home, self.schema).refs
-        return Apply("hash_row", (Parameter(seed_index, DataType.INT64), *refs), DataType.INT64)
-
-    def _hashes(self, run: StatementRun, write: Request, where: Term | None, seed: int, *more: int) -> I64:
-        """Read a hash of each matching row. `seed` and `more` follow the parameters of the write."""
-        dispatcher, output = run.dispatcher, Projection("hash", self._hash(len(write.parameters)))
-        shape = layout_of(self._home, self.schema).shape(Kind.READ, where, projections=(output,))
-        read = Request(shape, (*write.parameters, seed, *more), write.ranges, schema=self.schema)
-        with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
-            (outcome,) = run.track(read_together(dispatcher, [read])).only_result(run.left_s)
-        return rows_answer()(outcome)._columns[0].values
-
-    def _matches_few(self, run: StatementRun, write: Request, seed: int) -> bool:
-        try:
-            return len(self._hashes(run, write, write.shape.where, seed)) <= write_paths.BUSY_ROWS
-        except ReadFailedError:  # The result is too large, or has a row error that the write will report.
-            return False
-
-    def _candidates(self, run: StatementRun, write: Request, seed: int) -> _Candidates:
-        n_own, int64 = len(write.parameters), DataType.INT64
-        hashed = self._hash(n_own)
-        bounds = (
-            condition(">=", hashed, Parameter(n_own + 1, int64)),
-            condition("<=", hashed, Parameter(n_own + 2, int64)),
-        )
-        where = conjunction([*filter(is_total, _stable_tests(write.shape.where)), *bounds])
-        n_rows = n_repeated = 0
-        repeated: list[int] = []
-        slices = [(-INT64_MAX - 1, INT64_MAX)]
-        while slices:
-            low, high = slices.pop()
-            try:
-                hashes, counts = np.unique(
-                    self._hashes(run, write, where, seed, low, high), return_counts=True
-                )
-            except ReadFailedError:  # The result is too large.
-                if high - low < _SLICE_MIN:
-                    raise
-                middle = (low + high) // 2
-                slices += (low, middle), (middle + 1, high)
-            else:
-                n_rows += int(counts.sum())
-                n_repeated += int(counts[counts > 1].sum())
-                repeated += hashes[counts > 1].tolist()
-        return _Candidates(n_rows, n_repeated, repeated)
-
     def request(self, params: Any) -> Request:
-        """Return the write's request. It matches all the repeated rows, of which `numbered` selects some."""
+        """Return the write's request, which distinguishes equal rows if `send` has found any."""
         request = super().request(params)
         if not isinstance(params, ParamValues) or _REPEATED not in params:
             return request
-        n_own = len(request.parameters)
-        request = replace(request, parameters=(*request.parameters, *params[_REPEATED], 0))
-        first = _with_number(request.shape, Parameter(n_own + 2, DataType.INT64))
-        if first.where is not None:
-            is_repeated = condition("in", self._hash(n_own), Parameter(n_own + 1, DataType.INT64, True))
-            tests = [*_stable_tests(first.where), condition("or", is_repeated, first.where)]
-            first = replace(first, where=conjunction(tests))
-        return replace(
-            request, shape=first, numbered=replace(request, shape=_with_number(request.shape, OCCURRENCE))
-        )
+        return numbered(self._home, request, params[_REPEATED])
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since other rows may now be equal; the executor then plans the statement anew."""
         raise TableChangedError
 
 
-def _stable_tests(where: Term | None) -> Sequence[Term]:
-    """Return the conjuncts that use no random value."""
-    if isinstance(where, Apply) and where.op == "and":
-        return [test for each in where.args for test in _stable_tests(each)]
-    return [where] if where is not None and drawn_separately(where) == where else []
-
-
-def _with_number(shape: Shape, number: Term) -> Shape:
-    assignments = tuple(Assignment(x.column, drawn_separately(x.term, number)) for x in shape.assignments)
-    where = None if shape.where is None else drawn_separately(shape.where, number)
-    return replace(shape, where=where, assignments=assignments, names=-1)
+def _read(run: StatementRun, request: Request) -> Steps[ReadOutcome]:
+    """Read for the search, blocking like the statement's other reads."""
+    yield from ()
+    dispatcher = run.dispatcher
+    with dispatcher.not_writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext():
+        outcomes: list[ReadOutcome] = run.track(read_together(dispatcher, [request])).only_result(run.left_s)
+    return outcomes[0]

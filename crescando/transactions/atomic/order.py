@@ -30,6 +30,7 @@ from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
+from crescando.client.execution.row_draws import needs_search
 from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
@@ -165,7 +166,7 @@ class SessionOrder:
                 is_estimated = needs_estimate(long_tables, request, self._count_unselective(pending))
             if request.steps or (request.shape.returning and self.may_return_much(request)):
                 is_measured = is_measured or needs_measuring(self._session, writes_of(request))
-            if not (is_claiming or is_measured or is_estimated):
+            if not (is_claiming or is_measured or is_estimated or needs_search(request, pending.source)):
                 if is_plain(self._session, request):
                     return self._sending(request, pending)
                 if (speculation := speculation_of(self._unordered, request, pending)) is not None:

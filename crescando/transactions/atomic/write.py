@@ -6,8 +6,8 @@ A guarded write that aborts does not report why. Only then does the client look 
 the write again if there is none any longer.
 
 A plain write runs here too if it supplies identity keys, because its outcome decides whether they count, or
-if it needs a `preparation`, or its `returned_size` must be measured first. So does one that is plain except
-for a global key; see `_is_partial`.
+if it needs a `preparation`, its `returned_size` must be measured first, or it must look for `repeated_rows`.
+So does one that is plain except for a global key; see `_is_partial`.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.locks import await_change
 from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
+from crescando.client.execution.row_draws import needs_search
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
@@ -271,6 +272,9 @@ class AtomicWrite:
         self.is_plain = is_plain(dispatcher, request, avoids_fence=True)
         self._is_partial = not (self.is_plain or _is_atomic(dispatcher, request)) and _is_partial(writes)
         self._lengthening = [each for each in writes if growth.may_lengthen(dispatcher, each)]
+        self._needs_search = needs_search(request, self._source)
+        self._needs_numbers = False
+        """Whether it draws random values for equal rows, which only a transaction can distinguish."""
         self._estimate: SizeEstimate | None = None
         if self._is_estimated:
             self._estimate = SizeEstimate(dispatcher.backend, request)
@@ -365,7 +369,7 @@ class AtomicWrite:
         """Return what to send for a write that has waited only for its estimate, and turned out small."""
         if self._estimate is None or self.is_large or self._lengthening or self._may_return_much:
             return None
-        return self.accept_size()
+        return None if self._needs_search else self.accept_size()
 
     @property
     def needs_size(self) -> bool:
@@ -374,7 +378,7 @@ class AtomicWrite:
 
     def measurable(self) -> Request | None:
         """Return the request, if its effect on the rows of later writes can be estimated in advance."""
-        if self._direct is None or self._lengthening or self._replaces or self.is_large:
+        if self._direct is None or self._lengthening or self._replaces or self.is_large or self._needs_search:
             return None
         return self._request
 
@@ -403,7 +407,7 @@ class AtomicWrite:
 
     def first_attempt(self) -> Request | None:
         """Return the request with which the write can begin at once, if there is one."""
-        is_measured = self._lengthening or self._may_return_much or self.is_large
+        is_measured = self._lengthening or self._may_return_much or self.is_large or self._needs_search
         is_ready = self._direct is not None and not (self.is_withdrawn or is_measured or self._replaces)
         if self._is_partial and sum(map(rows_of, self._writes)) > 1:
             return None  # No later write may overtake it: if it aborts, its valid rows must still be written.
@@ -645,6 +649,8 @@ class AtomicWrite:
         if self._is_load and not (yield from can_fork(self._dispatcher.backend, [_schema(self._request).id])):
             self._may_fork = False
             self._plan(self._request)
+        if self._needs_search:
+            yield from self._search_equal_rows()
         if self._fenced and (self._is_stopped or (self.is_large and (yield from self._is_blocked()))):
             reason = self._meet_fence()
             if not self._waits_for_rows:
@@ -680,6 +686,16 @@ class AtomicWrite:
                 self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
+
+    def _search_equal_rows(self) -> Steps[None]:
+        from crescando.transactions.buffer.repeated_rows import needs_numbers
+
+        self._needs_numbers = self._needs_numbers or (
+            yield from needs_numbers(self._dispatcher, self._writes)
+        )
+        if self._needs_numbers:
+            self._keep_partial()
+            self._direct = self.commit = None
 
     def _prepare(self, request: Request, branches: ExitStack) -> Steps[None]:
         """Have storage prepare a large or lengthening write, in the table and in each of its forks."""
@@ -775,7 +791,7 @@ class AtomicWrite:
             Form.MATCHED,
             needs_transaction=True,
             n_rows=write_paths.rows_if(is_large=is_large),
-            can_stage=not (write.steps or write.shape.columns or write.numbered is not None),
+            can_stage=not (write.steps or write.shape.columns or write.numbered or self._needs_numbers),
             is_table_busy=write_paths.is_busy(self._dispatcher.catalog(), _schema(write)),
             is_starved=self._is_starved and self._direct is None,
         )

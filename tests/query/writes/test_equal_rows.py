@@ -5,9 +5,9 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
-from crescando.query.writes import equal_rows
 from crescando.spec import ClusterSpec
 from crescando.transactions import write_paths
+from crescando.transactions.buffer import repeated_rows
 from tests.scale import quick_cover
 
 
@@ -73,12 +73,73 @@ def test_the_search_for_equal_rows_is_divided_if_it_is_too_large(monkeypatch):
         store.sql("INSERT INTO large SELECT 0 FROM generate_series(1, 9)")
         refusals = []
 
-        def within_memory(*arguments, original=equal_rows.RandomChange._hashes):
-            if len(hashes := original(*arguments)) > 600:
+        def within_memory(*arguments, original=repeated_rows._hashes):
+            if len(hashes := (yield from original(*arguments))) > 600:
                 refusals.append(len(hashes))
                 raise crescando.errors.QueryMemoryError("out of memory")
             return hashes
 
-        monkeypatch.setattr(equal_rows.RandomChange, "_hashes", within_memory)
+        monkeypatch.setattr(repeated_rows, "_hashes", within_memory)
         assert len(set(store.sql("UPDATE large SET x = random() WHERE x < random() RETURNING x").rows())) == 9
         assert refusals[0] == 2009
+
+
+def filled_bag(store, definition="g int, x float8"):
+    """Return a table with five groups of 100 equal rows."""
+    store.sql("DROP TABLE IF EXISTS bag")
+    store.sql(f"CREATE TABLE bag ({definition})")
+    store.sql("INSERT INTO bag (g, x) SELECT n % 5, 2 FROM generate_series(1, 500) n")
+    return store.table("bag")
+
+
+@pytest.mark.parametrize("definition", ["g int, x float8", "g int CHECK (g < 9), x float8, u int UNIQUE"])
+@pytest.mark.parametrize(
+    "enclosing",
+    [
+        nullcontext,
+        lambda store: store.begin(),
+        lambda store: store.begin(locks=True),
+        lambda store: store.begin(isolation="repeatable read", locks=True),
+        lambda store: store.write_batch(),
+    ],
+    ids=["alone", "optimistic", "locking", "repeatable", "batch"],
+)
+def test_each_row_draws_for_itself_in_the_table_api(store, enclosing, definition):
+    filled_bag(store, definition)
+    with enclosing(store) as writer:
+        bag = writer.table("bag")
+        bag.insert([{"g": 5, "x": 2.0}] * 100)
+        updated = bag.update("g IN (0, 5)", "x = random()", returning=["x"])
+        deleted = bag.delete("g = ? AND random() < 0.5", (1,))
+        many = bag.prepare_update("g = ?", "x = random()").many([(2,), (9,), (3,)])
+    assert [each.result().affected for each in many] == [100, 0, 100]
+    drawn = store.sql("SELECT x FROM bag WHERE g IN (0, 5) ORDER BY x").rows()
+    assert sorted(updated.result().returned.rows()) == drawn
+    assert value(store, "SELECT count(DISTINCT x) FROM bag WHERE x < 1") == 400
+    assert 10 < deleted.result().affected < 90
+    assert value(store, "SELECT count(*) FROM bag") == 600 - deleted.result().affected
+
+
+def test_a_pending_write_of_the_table_api_keeps_its_order(store):
+    bag = filled_bag(store)
+    bag.update(None, "x = random()")
+    bag.insert([(7, 2.0)] * 2)
+    assert value(store, "SELECT count(DISTINCT x) FROM bag") == 501
+    assert bag.count("x = 2") == 2
+
+
+@pytest.mark.parametrize(
+    "enclosing", [nullcontext, lambda store: store.begin()], ids=["alone", "transaction"]
+)
+def test_the_table_api_refuses_only_a_large_write_with_equal_rows(store, enclosing, monkeypatch):
+    monkeypatch.setattr(write_paths, "BUSY_ROWS", 200)
+    monkeypatch.setattr(write_paths, "LARGE_ROWS", 50)
+    filled_bag(store)
+    with enclosing(store) as writer:
+        bag = writer.table("bag")
+        with pytest.raises(crescando.errors.TransactionTooLargeError, match="'bag' has equal rows"):
+            bag.update(None, "x = random()").result()
+        for group in range(5):
+            bag.update("g = ?", "x = random()", (group,)).result()
+        assert bag.update(None, "x = random() + 5").result().affected == 500
+    assert value(store, "SELECT count(DISTINCT x) FROM bag WHERE x >= 5") == 500
