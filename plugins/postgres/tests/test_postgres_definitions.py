@@ -168,6 +168,21 @@ def test_a_view_with_what_postgresql_lacks_can_be_restored_here(ours, server, ou
     assert _rows(ours, sql) == expected
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT i + 1 AS K, count(*) AS n FROM item GROUP BY ALL ORDER BY k",
+        "SELECT count(*) AS n FROM item GROUP BY ALL",
+        "SELECT id, row_number() OVER (ORDER BY i, id) AS N FROM item QUALIFY n < 3 ORDER BY id",
+    ],
+)
+def test_a_view_with_added_clauses_can_be_restored_here(ours, server, query):
+    server.store.sql(f"CREATE VIEW native AS {query}")
+    expected, sql = _rows(ours, "TABLE native"), _definitions(ours, "native")[0]
+    server.store.sql("DROP VIEW native")
+    assert _rows(ours, sql) == expected
+
+
 def test_a_view_without_an_equivalent_cannot_be_restored(ours, referee, server):
     server.store.sql("CREATE VIEW peculiar AS SELECT first_mode(s) FROM item")
     sql = _definitions(ours, "peculiar")[0]

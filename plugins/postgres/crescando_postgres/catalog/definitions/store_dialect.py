@@ -131,7 +131,7 @@ class _Translator(Tracer):
         self._wide: set[Node] = set()
         self._outputs: dict[str, Node] = {}
         for node in self._pending:
-            if any(map(node.args.get, ("qualify", "all", "field"))) or "\0" in node.name:
+            if node.args.get("field") or "\0" in node.name:
                 raise NoEquivalentError
 
     def expression(self, node: Node) -> Value:
