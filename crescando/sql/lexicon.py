@@ -140,9 +140,9 @@ _SPACE = rf"(?:[ \t\n\r\f\v]++|{_LINE_COMMENT})"
 _TAG = rf"\$(?:{_LETTER}(?:{_LETTER}|[0-9])*+)?\$"
 _CONTINUED = rf"[ \t\f]*+(?:{_LINE_COMMENT})?[\n\r]{_SPACE}*+{STRING}"
 _ARITHMETIC, _SPECIAL = r"(?:[+*<>=]|-(?!-)|/(?!\*))", r"[~!@#%^&|`?]"
-# An operator has at most 63 characters, and ends with + or - only if it has a special one.
+# An operator has at most 63 characters, and ends with + or - only if it has a special one. No "!=-" exists.
 _OPERATOR = (
-    rf"::|[^-+*/<>=~!@#%^&|`?]|{_ARITHMETIC}{{0,62}}+{_SPECIAL}(?:{_ARITHMETIC}|{_SPECIAL})*+"
+    rf"::|!=(?=[-+])|[^-+*/<>=~!@#%^&|`?]|{_ARITHMETIC}{{0,62}}+{_SPECIAL}(?:{_ARITHMETIC}|{_SPECIAL})*+"
     rf"|{_ARITHMETIC}{{1,63}}(?<![-+])|[-+]"
 )
 POSTGRES_ROW = _row(rf"-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false)")
