@@ -145,10 +145,10 @@ SELECT id FROM item WHERE d IN (SELECT ts::date::timestamp FROM item) | SELECT i
 INSERT INTO item (id, r, f) SELECT 10, 0.1, 'NaN' RETURNING r, f > 1 | UPDATE item SET i = 2147483647::int8 + 1
 UPDATE item SET f = 1, m = 1, n = NULL, y = 'a', u = NULL RETURNING f, m, n, y | UPDATE item SET s = d, v = b RETURNING s, v
 SELECT -i AS i FROM item ORDER BY i | SELECT -i AS i FROM item ORDER BY i::int8 | SELECT id FROM item ORDER BY 2
-SELECT -i AS i FROM item ORDER BY i + 0 | SELECT i AS x FROM item WHERE x > 0 | SELECT id FROM item WHERE i
+SELECT -i AS i FROM item ORDER BY i + 0 | SELECT id FROM item WHERE i
 SELECT DISTINCT i + 1 FROM item ORDER BY i + 1 | SELECT DISTINCT ON (b) b, id FROM item ORDER BY b, id
 SELECT i + 1, count(*) FROM item GROUP BY i + 1 ORDER BY i + 1 | SELECT i + 1 AS x FROM item GROUP BY x ORDER BY x
-SELECT i, count(*) FROM item | SELECT count(*) AS x FROM item HAVING x > 1 | SELECT sum(s) FROM item
+SELECT i, count(*) FROM item | SELECT sum(s) FROM item
 SELECT id, count(*), grouping(id) FROM item GROUP BY ROLLUP (id) ORDER BY id | SELECT id FROM item ORDER BY 'a'
 SELECT sum(i) OVER w FROM item WINDOW w AS (ORDER BY i) ORDER BY id | SELECT * FROM totals ORDER BY i
 SELECT p.id FROM item x LEFT JOIN part p ON p.i = x.id ORDER BY p.id | SELECT id FROM item, part

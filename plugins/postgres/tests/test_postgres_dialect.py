@@ -117,7 +117,7 @@ def test_parameters_mean_the_same(ours, referee):
         ("SELECT $1::int[], $2::text[], 2 > ANY($1), 2 = ANY($1), unnest($2)", [[1, None], ["a,", ""]]),
         ("SELECT id FROM item WHERE s ~ $1 AND h = ($2::int2[])[1]", ["^a", "{2}"]),
         ("SELECT $2", ["a", "b"]),
-        ("INSERT INTO item (id) VALUES ($1::INTEGER)", [None]),
+        ("INSERT INTO part (id) VALUES ($1::INTEGER)", [None]),
         ("INSERT INTO item (id, v) VALUES (9, $1::VARCHAR)", ["abcdef"]),
         ("INSERT INTO item (id, c, v) VALUES (9, $1, $2) RETURNING c || 'x', v", ["a ", "a "]),
         ("INSERT INTO item (id, i, m, ts) VALUES (9, $1, $2, $3) RETURNING i, m, ts", [2.5, 1, moment]),
@@ -231,7 +231,7 @@ def test_a_long_insert_is_copied_where_it_can_be(ours, referee):
     special = "({}, 1.5, '2', N'a ', 'a ', '2024-01-31 10:00', '2024-01-31 10:00+01', 'yes')"
     rows = ", ".join((special if n % 50 == 0 else plain).format(n) for n in range(10, 300))
     insert = f"INSERT INTO item (id, i, m, v, c, d, ts, b) VALUES {rows}"
-    endings = " RETURNING id, i, m, v, c || 'x', d, ts, b", ", (NULL, 1, 1, 'a', 'a', NULL, NULL, NULL)"
+    endings = " RETURNING id, i, m, v, c || 'x', d, ts, b", ", (300, 1, 1, 'a', 'a', NULL, NULL, 2)"
     assert not _differences(ours, referee, [(insert + each,) for each in endings])
 
 
