@@ -35,7 +35,7 @@ def bound_in_any_case[T](
         if error.sqlstate not in _MISSING:
             raise
     again = Statement(statement.text)
-    return call_with(WORDS, words_of(again.reader.tokens), _bound, again, schemas, bind)
+    return call_with(WORDS, words_of(again.reader.tokens), lambda: _bound(again, schemas, bind))
 
 
 def _bound[T](statement: Statement, schemas: Mapping[str, TableSchema], bind: Callable[[Statement], T]) -> T:
