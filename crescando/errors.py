@@ -14,7 +14,7 @@ from difflib import get_close_matches
 from enum import Enum
 from functools import cached_property
 from string import Formatter
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 from unicodedata import combining, east_asian_width
 
 Applied = Literal["yes", "no", "partial", "unknown"]
@@ -152,10 +152,19 @@ class TableChangedError(StatementError):
         super().__init__(message)
 
 
+class UnknownName(NamedTuple):
+    """A table that a statement names in vain, or a `column` together with the `columns` that exist."""
+
+    table: str
+    column: str | None = None
+    columns: tuple[str, ...] = ()
+
+
 class PostgresError(StatementError):
     """An error of a statement in PostgreSQL's dialect, with the fields of that system's errors.
 
-    ``position`` counts characters of the statement from 1; 0 means none.
+    ``position`` counts characters of the statement from 1; 0 means none. An error that a session raises also
+    has the class of its condition, such as `UnknownTableError` or `SqlError`.
     """
 
     def __init__(
@@ -172,12 +181,13 @@ class PostgresError(StatementError):
         context: str = "",
         routine: str = "",
         severity: str = "ERROR",
+        unknown: UnknownName | None = None,
     ) -> None:
-        super().__init__(sqlstate, message)
+        StatementError.__init__(self, sqlstate, message)  # A subclass's other base takes other arguments.
         self.sqlstate, self.message, self.severity = sqlstate, message, severity
         self.detail, self.hint, self.position = detail, hint, position
         self.table, self.column, self.constraint = table, column, constraint
-        self.context, self.routine = context, routine
+        self.context, self.routine, self.unknown = context, routine, unknown
 
     def __str__(self) -> str:
         return self.message
@@ -249,16 +259,20 @@ class SqlError(PredicateError):
     """An SQL statement is malformed. The message shows the line, with a caret at ``position``."""
 
     def __str__(self) -> str:
-        text, at = self.text, self.position
-        if at is None:
-            return _truncated(self.message)
-        before = text[max(text.rfind("\n", 0, at) + 1, at - 61) : at]
-        after = text[at : at + 31].partition("\n")[0].rstrip()
-        number = text.count("\n", 0, at) + 1
-        head = _printable(f"LINE {number}: " + (before if len(before) <= 60 else "…" + before[1:]))
-        tail = _printable(after if len(after) <= 30 else after[:30] + "…")
-        width = sum(1 + (east_asian_width(each) in "WF") for each in head if not combining(each))
-        return f"{_truncated(self.message)}\n{head}{tail}\n{' ' * width}^"
+        return with_caret(self.message, self.text, self.position)
+
+
+def with_caret(message: str, text: str, at: int | None) -> str:
+    """Return a message, followed by the line of a statement with a caret at an offset, if there is one."""
+    if at is None:
+        return _truncated(message)
+    before = text[max(text.rfind("\n", 0, at) + 1, at - 61) : at]
+    after = text[at : at + 31].partition("\n")[0].rstrip()
+    number = text.count("\n", 0, at) + 1
+    head = _printable(f"LINE {number}: " + (before if len(before) <= 60 else "…" + before[1:]))
+    tail = _printable(after if len(after) <= 30 else after[:30] + "…")
+    width = sum(1 + (east_asian_width(each) in "WF") for each in head if not combining(each))
+    return f"{_truncated(message)}\n{head}{tail}\n{' ' * width}^"
 
 
 def _printable(text: str) -> str:

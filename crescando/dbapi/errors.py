@@ -74,6 +74,10 @@ class ProgrammingError(DatabaseError):
     sqlstate = "42000"
 
 
+class _WrongTypeError(ProgrammingError, DataError):
+    """An expression has the wrong type. PostgreSQL's drivers count that as an error of the program."""
+
+
 class NotSupportedError(DatabaseError):
     """The statement uses a feature that the store lacks."""
 
@@ -86,6 +90,7 @@ _POSTGRES_CLASSES: dict[str, type[Error]] = {"0A": NotSupportedError, "22": Data
 
 def _class_of(error: errors.CrescandoError) -> type[Error]:
     """Return the PEP 249 class of a store error; `OperationalError` unless a more specific one applies."""
+    is_postgres = isinstance(error, errors.PostgresError)
     match error:
         case errors.ConflictError() | errors.SnapshotExpiredError():
             return ConflictError
@@ -97,16 +102,18 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return _TooLongError
         case errors.LoadConflictError() | errors.ConstraintError():
             return IntegrityError
+        case errors.TypeMismatchError() if is_postgres and error.sqlstate.startswith("42"):
+            return _WrongTypeError
         case errors.RowsRejectedError() | errors.TypeMismatchError():
             return IntegrityError if error.sqlstate.startswith("23") else DataError
         case errors.QueryMemoryError():
             return OperationalError
         case errors.ReadFailedError():
             return DataError
-        case errors.NotSupportedError() | errors.KeyUpdateError():
-            return NotSupportedError
         case errors.PostgresError():
             return _POSTGRES_CLASSES.get(error.sqlstate[:2], ProgrammingError)
+        case errors.NotSupportedError() | errors.KeyUpdateError():
+            return NotSupportedError
         case errors.StatementError() | errors.SpecError():
             return ProgrammingError
         case errors.RefusedError() if errors.Refused.of(error.reason) is errors.Refused.TABLE_EXISTS:

@@ -368,12 +368,9 @@ class Executor:
 
     # The steps of a statement, from which another dialect composes its own methods.
 
-    def new_run(self, timeout_s: float | None, *, is_atomic: bool = False) -> StatementRun:
-        """Begin a blocking statement. If it `is_atomic`, the session's setting does not matter."""
-        run = StatementRun(self.dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
-        if is_atomic and run.dispatcher.home is run.dispatcher:
-            run.is_atomic = True
-        return run
+    def new_run(self, timeout_s: float | None) -> StatementRun:
+        """Begin a blocking statement."""
+        return StatementRun(self.dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
 
     def perform(self, run: StatementRun, text: Source, params: Params) -> Any:
         """Execute a statement in this thread, and return its result."""

@@ -14,6 +14,7 @@ from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
+from crescando.query.execute.delegation import DelegatingHandle
 from crescando.schema import TableSchema
 from crescando.transactions.locks.table_locks import TableLocks
 
@@ -158,7 +159,7 @@ class StatementRun:
         return self.dispatcher.backend.catalog() if self.is_ddl and self.planned_for else self.catalog()
 
 
-class StatementHandle(_Handle[Any]):
+class StatementHandle(DelegatingHandle):
     """A submitted statement that is not a single operation. Call `result` or await the handle."""
 
     _is_read = True  # If `__init__` is interrupted, there is nothing to report.
@@ -191,6 +192,11 @@ class StatementHandle(_Handle[Any]):
 
     def _unwatch(self) -> None:
         self._dispatcher.unread.statements.pop(self._future, None)
+
+    def _delegate(self) -> object:
+        future = self._future
+        has_result = future.done() and not future.cancelled() and future.exception() is None
+        return future.result() if has_result else None
 
     def done(self) -> bool:
         future = self._future

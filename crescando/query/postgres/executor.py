@@ -7,8 +7,8 @@ no effect, and the statement is translated again.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
@@ -40,6 +40,7 @@ from crescando.query.executor import (
     refuse_non_query,
 )
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
+from crescando.query.postgres.errors import classified
 from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Parameters
@@ -149,7 +150,7 @@ class _Dialect:
 
 
 class PostgresExecutor:
-    """The methods of `Executor` for PostgreSQL's dialect. Its statements are always all-or-nothing."""
+    """The methods of `Executor` for PostgreSQL's dialect."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor, self._home = executor, executor.dispatcher.home
@@ -175,6 +176,14 @@ class PostgresExecutor:
         may_write: bool = True,
     ) -> Any:
         """Execute a statement; see `Executor.run`."""
+        try:
+            return self._run(text, params, timeout_s, may_stream, may_write)
+        except PostgresError as error:
+            raise self._classified(error, text) from None
+
+    def _run(
+        self, text: str, params: Params, timeout_s: float | None, may_stream: bool, may_write: bool
+    ) -> Any:
         if (command := command_of(text)) is not None and not may_write:
             refuse_non_query()
         if isinstance(command, Control):
@@ -191,23 +200,32 @@ class PostgresExecutor:
             with suppress(StatementError):
                 if (answer := known.answer_now(self._home, parameters)) is not None:
                     return answer
-        run = self._executor.new_run(timeout_s, is_atomic=True)
+        run = self._executor.new_run(timeout_s)
         run.may_stream, run.may_write = may_stream, may_write
         perform = partial(self._perform, run, text, parameters)
-        return self._clock(text).run(self._executor.blocking, run, partial(self._translating, run, perform))
+        return self._clock(text).run(
+            self._executor.blocking, run, partial(self._translating, run, text, perform)
+        )
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
-        command_of(text)
-        sets = Parameters.of_sets(text := requoted(text), list(params_list))
-        return self._clock(text).run(
-            self._executor.in_transaction,
-            timeout_s,
-            lambda run: self._translating(run, partial(self._write_many, run, text, sets)),
-        )
+        with self._classifying(text):
+            command_of(text)
+            sets = Parameters.of_sets(text := requoted(text), list(params_list))
+            return self._clock(text).run(
+                self._executor.in_transaction,
+                timeout_s,
+                lambda run: self._translating(run, text, partial(self._write_many, run, text, sets)),
+            )
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
+        try:
+            return self._submit_text(text, params, planned_for)
+        except PostgresError as error:
+            raise self._classified(error, text) from None
+
+    def _submit_text(self, text: str, params: Params, planned_for: PlannedFor | None) -> Any:
         executor = self._executor
         if isinstance(command := command_of(text), Control):
             if command.constraints:
@@ -269,7 +287,9 @@ class PostgresExecutor:
             except StatementError:
                 pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
         start = partial(self._start, statement)
-        return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(start, run)))
+        return executor.enqueue(
+            dispatcher, lambda run: self._translating(run, statement.text, partial(start, run))
+        )
 
     def _bind(self, statement: Submitted, catalog: Catalog) -> _Bound:
         return self._dialect.bind(
@@ -284,7 +304,7 @@ class PostgresExecutor:
             return self._perform(run, statement.text, statement.parameters, catalog)
 
         return self._executor.enqueue(
-            statement.dispatcher, lambda run: self._translating(run, partial(complete, run))
+            statement.dispatcher, lambda run: self._translating(run, statement.text, partial(complete, run))
         )
 
     def _start(self, statement: Submitted, run: StatementRun, catalog: Catalog) -> Any:
@@ -301,6 +321,10 @@ class PostgresExecutor:
 
     def describe(self, text: str, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
+        with self._classifying(text):
+            return self._describe(text, given)
+
+    def _describe(self, text: str, given: ParameterTypes | None) -> Description:
         self._executor.dispatcher.check_usable()
         if isinstance(command := command_of(text), str) and REUSE in command.lower():
             return self._executor.describe(command, given)
@@ -318,10 +342,7 @@ class PostgresExecutor:
                 self._dialect.translate_without_values, text, declared, catalog
             )
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
-        try:
-            stored = self._executor.describe(translated.source, types)
-        except PredicateError as error:
-            raise PostgresError.of(error) from None
+        stored = self._executor.describe(translated.source, types)
         # A numeric or an array has no fixed type in the store, which infers one from the other operand.
         inferred, columns = dict(enumerate(stored.parameters)), stored.columns if translated.outputs else ()
         return Description(
@@ -331,16 +352,16 @@ class PostgresExecutor:
 
     def define_view(self, text: str) -> TableSchema:
         """Return the entry that a CREATE VIEW would add, without adding it."""
-        run = self._executor.new_run(None, is_atomic=True)
+        run = self._executor.new_run(None)
 
         def define(catalog: Catalog) -> TableSchema:
             translated = self._dialect.translate(text, (), catalog)
             return view_of(PlanContext(run.dispatcher.home, parsed_from(translated.source), catalog))
 
-        view: TableSchema = self._clock(text).run(self._translating, run, define)
+        view: TableSchema = self._clock(text).run(self._translating, run, text, define)
         return view
 
-    def _translating(self, run: StatementRun, action: Callable[[Catalog], T]) -> T:
+    def _translating(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
         """Apply `action` to the catalog, and again if it failed without effect on an outdated one."""
         attempts = count()
         while True:
@@ -355,9 +376,21 @@ class PostgresExecutor:
                 is_outdated = not error._is_confirmed and run.dispatcher.catalog() != catalog
                 if is_outdated and next(attempts) < RESENDS_MAX:
                     continue
-                if isinstance(error, PredicateError):
-                    raise PostgresError.of(error) from None
+                if isinstance(error, PredicateError | PostgresError):
+                    raise self._classified(error, text) from None
                 raise
+
+    def _classified(self, error: PostgresError | PredicateError, text: str) -> PostgresError:
+        catalog = self._executor.catalog() if error.sqlstate == "42P01" else {}
+        return classified(error, text, (name for name, each in catalog.items() if each.is_listed))
+
+    @contextmanager
+    def _classifying(self, text: str) -> Iterator[None]:
+        """Classify the errors of a block. `run` and `submit` avoid its cost."""
+        try:
+            yield
+        except (PostgresError, PredicateError) as error:
+            raise self._classified(error, text) from None
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
         translated, source, values = self._dialect.bind(text, parameters, catalog)

@@ -16,8 +16,10 @@ from crescando.client.futures.waiting import Steps
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future
 from crescando.errors import PostgresError, PredicateError, TableChangedError
+from crescando.query.execute.delegation import DelegatingHandle
 from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import PlannedFor, StatementHandle, StatementRun
+from crescando.query.postgres.errors import classified
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.sql.clock import Clock
@@ -61,7 +63,7 @@ class Answered(_Handle[Answer], Struct, gc=False, eq=False):
         return "the statement"
 
 
-class TranslatedHandle(_Handle[Any], Struct, eq=False):
+class TranslatedHandle(DelegatingHandle, Struct, eq=False):
     """A translation that was started outside a transaction. `_enqueue` starts the statement again."""
 
     _dispatcher: Dispatcher
@@ -72,11 +74,17 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
     _restarted: StatementHandle | None = None
     _is_cancelled: bool = False
 
-    def result(self, timeout_s: float | None = None) -> Any:
+    def result(self, timeout_s: float | None = None, *, check: bool = True) -> Any:
         self._dispatcher.check_process()
         refuse_reentry()
-        answer = self._peek() if timeout_s is None else PENDING
-        return _Handle.result(self, timeout_s) if answer is PENDING else answer
+        answer = self._peek() if check and timeout_s is None else PENDING
+        return DelegatingHandle.result(self, timeout_s, check=check) if answer is PENDING else answer
+
+    def _delegate(self) -> object:
+        return self._restarted or self._started
+
+    def _unchecked_steps(self) -> Steps[Any]:
+        return presented((yield from DelegatingHandle._unchecked_steps(self)), self._translated)
 
     def _first_attempt(self) -> Promise[Any] | None:
         return self._started._first_attempt() if type(self._started) is QueryHandle else None
@@ -86,7 +94,7 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
             return PENDING
         try:
             answer = self._started._peek()
-        except PredicateError, TableChangedError:
+        except PredicateError, PostgresError, TableChangedError:
             return PENDING  # `_steps` meets it again.
         return answer if answer is PENDING else presented(answer, self._translated)
 
@@ -94,8 +102,8 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
         if self._restarted is None:
             try:
                 result = yield from self._started._steps()
-            except PredicateError as error:
-                raise PostgresError.of(error) from None
+            except (PredicateError, PostgresError) as error:
+                raise classified(error, self._statement.text) from None
             except TableChangedError:
                 if self._is_cancelled:
                     raise
@@ -121,7 +129,7 @@ class TranslatedHandle(_Handle[Any], Struct, eq=False):
         return "the statement"
 
 
-class SentWrite(_Handle[Any], Struct, eq=False):
+class SentWrite(DelegatingHandle, Struct, eq=False):
     """A write of one operation. It needs the costly `driven` handle only if that operation fails."""
 
     _dispatcher: Dispatcher
@@ -141,11 +149,14 @@ class SentWrite(_Handle[Any], Struct, eq=False):
     def _current(self) -> TranslatedHandle | StatementHandle:
         return self._after_failure() if self._sent.done() and self._sent.exception() else self._write
 
-    def result(self, timeout_s: float | None = None) -> Any:
+    def _delegate(self) -> object:
+        return self._write
+
+    def result(self, timeout_s: float | None = None, *, check: bool = True) -> Any:
         self._dispatcher.check_process()
         refuse_reentry()
-        result = self._peek() if timeout_s is None else PENDING
-        return _Handle.result(self, timeout_s) if result is PENDING else result
+        result = self._peek() if check and timeout_s is None else PENDING
+        return DelegatingHandle.result(self, timeout_s, check=check) if result is PENDING else result
 
     def _first_attempt(self) -> Promise[Any]:
         return self._sent
@@ -172,6 +183,17 @@ class SentWrite(_Handle[Any], Struct, eq=False):
         return "the statement"
 
 
+class _DrivenWrite(StatementHandle):
+    """A write whose steps `_drive` runs."""
+
+    def __init__(self, write: TranslatedHandle, run: StatementRun, future: Future[Any]) -> None:
+        super().__init__(run, future)
+        self._write = write
+
+    def _delegate(self) -> object:
+        return self._write
+
+
 def driven(write: TranslatedHandle) -> SentWrite | StatementHandle:
     """Return a handle that proceeds without a waiter, as a write must."""
     if isinstance(write._started, WriteHandle) and (sent := write._started._first_attempt()) is not None:
@@ -187,7 +209,7 @@ def _undriven(write: TranslatedHandle) -> StatementHandle:
     done.set_running_or_notify_cancel()
     run = StatementRun(write._dispatcher, 0.0)
     run.track(write)
-    return StatementHandle(run, done)
+    return _DrivenWrite(write, run, done)
 
 
 def _start_driving(write: TranslatedHandle, handle: StatementHandle) -> None:

@@ -60,9 +60,9 @@ class Repeated(Struct):
         return None if found is None else presented(found, self.translated)
 
     def submit(self, session: Dispatcher, parameters: Parameters) -> Any:
-        """Like `SqlPlan.submit_atomic`, under the clock of the statement."""
+        """Like `SqlPlan.submit` or `submit_atomic`, as the session is set, under the statement's clock."""
         values = parameters.values if self.takes_values else self._values_for(parameters)
-        return self.plan.submit_atomic(session, values)
+        return (self.plan.submit_atomic if session.atomic_statements else self.plan.submit)(session, values)
 
     def _values_for(self, parameters: Parameters) -> tuple[Any, ...]:
         return tuple(self.translated.bind(parameters.read_as(self.translated.parameter_oids)))

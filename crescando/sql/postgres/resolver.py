@@ -20,7 +20,7 @@ from crescando.catalog.sequences import sequences_of
 from crescando.catalog.source_objects import NameKind, objects_of
 from crescando.catalog.sources import database_named, mirror_entries
 from crescando.catalog.user_types import TYPE_ENTRY
-from crescando.errors import PostgresError
+from crescando.errors import PostgresError, UnknownName
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
@@ -34,7 +34,19 @@ class NoTemporarySchemaError(PostgresError):
 
 def missing_relation(name: Name) -> PostgresError:
     """Return the error for a name that `Resolver.relation` does not find."""
-    return PostgresError("42P01", f'relation "{name}" does not exist', position=name.position)
+    return missing_table(str(name), name.position)
+
+
+def missing_table(name: str, position: int) -> PostgresError:
+    """Return the error for a table or view that does not exist."""
+    message = f'relation "{name}" does not exist'
+    return PostgresError("42P01", message, position=position, unknown=UnknownName(name))
+
+
+def missing_column(name: str, table: TableSchema, shown: str) -> PostgresError:
+    """Return the error for a column that a table lacks. `shown` is the table's name in the message."""
+    unknown = UnknownName(table.name, name, table.column_names)
+    return PostgresError("42703", f'column "{name}" of relation "{shown}" does not exist', unknown=unknown)
 
 
 class Resolver:

@@ -9,7 +9,7 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import missing
-from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.resolver import Resolver, missing_column
 from crescando.sql.postgres.types import BOOL, INT8, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.search_path import Name
@@ -32,7 +32,7 @@ def serial_sequence(names: Resolver, table: str, column: str) -> str | None:
     """Return the qualified name of the sequence that a column owns."""
     found = names.required(Name.parse(table))
     if column not in found.column_names:
-        raise PostgresError("42703", f'column "{column}" of relation "{found.local_name}" does not exist')
+        raise missing_column(column, found, found.local_name)
     for name in owned_by(found, found.column(column))[:1]:
         return ".".join(map(quote_ident, (found.namespace.schema, name.removeprefix(found.namespace.prefix))))
     return None

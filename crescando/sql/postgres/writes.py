@@ -22,6 +22,7 @@ from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.queries import SelectBinder
 from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.resolver import missing_column
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
@@ -321,7 +322,7 @@ def _column(schema: TableSchema, name: str) -> ColumnDef:
     for column in schema.columns:
         if column.name == name:
             return column
-    raise PostgresError("42703", f'column "{name}" of relation "{schema.name}" does not exist')
+    raise missing_column(name, schema, schema.name)
 
 
 def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
