@@ -491,6 +491,16 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 return column
         raise UnknownColumnError(name, self.name, self.column_names)
 
+    def column_meant_by(self, name: str) -> str:
+        """Return the name of the only column that differs from `name` in case alone, or else `name`.
+
+        An exact match comes first. SQL folds unquoted names, so a program may know ``id`` as ``Id``.
+        """
+        if name in (names := self.column_names) or not isinstance(name, str):
+            return name
+        similar = [each for each in names if each.lower() == name.lower()]
+        return similar[0] if len(similar) == 1 else name
+
     def column_by_id(self, column_id: int) -> ColumnDef | None:
         """Return the column with this catalog id, or None."""
         for column in self.columns:

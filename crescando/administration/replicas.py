@@ -16,7 +16,7 @@ READ_REPLICA_S = 60.0
 
 def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
     """Return each live replica of a table's key ranges, in ring order; raises `UnknownTableError`."""
-    table = resolve_name(table, {each.name for each in config.catalog.tables})
+    table = resolve_name(table, {each.name for each in config.catalog.tables}, ignores_case=True)
     if config.catalog.table(table).is_reference and isinstance(config, Rubberband):
         holders = config.holders((REFERENCE_RANGE,)) & config.storages
         return tuple((each, REFERENCE_RANGE) for each in config.ring.processes if each in holders)
@@ -33,5 +33,5 @@ def read_replica(
     """
     if table not in backend.catalog():
         backend.refresh_catalog().result(timeout_s)
-    table = resolve_name(table, backend.catalog())
+    table = resolve_name(table, backend.catalog(), ignores_case=True)
     return rows_answer()(backend.read_replica(process, key_range, table).result(timeout_s))

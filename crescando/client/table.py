@@ -161,7 +161,7 @@ class Table:
     def drop_column_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_column`, but return a handle."""
         check_column_name(name)
-        return self._alter(self._dispatcher.backend.drop_column, name)
+        return self._alter(self._dispatcher.backend.drop_column, self._stored_name(name))
 
     def rename_column(self, old: str, new: str, *, timeout_s: float | None = None) -> None:
         """Rename a column, which may be part of a key. No rows move, and views follow.
@@ -180,13 +180,14 @@ class Table:
         except RefusedError as error:
             if error.sqlstate != "2BP01":  # Only a client can rewrite the views that use the column.
                 raise
+            old = self._stored_name(old)
             alter_table(self._dispatcher, self.name, lambda schema: schema.renamed(old, new), timeout_s)
 
     def rename_column_nowait(self, old: str, new: str) -> ControlHandle[None]:
         """Like `rename_column`, but return a handle. It is refused if a view uses the column."""
         check_column_name(old)
         check_column_name(new)
-        return self._alter(self._dispatcher.backend.rename_column, old, new)
+        return self._alter(self._dispatcher.backend.rename_column, self._stored_name(old), new)
 
     def add_constraint(self, constraint: Constraint, *, timeout_s: float | None = None) -> None:
         """Add a `Unique`, `Check` or `ForeignKey`. Writes wait while the existing rows are validated.
@@ -217,6 +218,10 @@ class Table:
             If a foreign key references its columns.
         """
         alter_table(self._dispatcher, self.name, lambda schema: without_constraint(schema, name), timeout_s)
+
+    def _stored_name(self, column: str) -> str:
+        schema = self._dispatcher.catalog().get(self.name)
+        return column if schema is None else schema.column_meant_by(column)
 
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
         self._dispatcher.check_entry()

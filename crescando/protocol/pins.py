@@ -85,7 +85,7 @@ class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
         known: set[str] = set()
         for each in self.tables:
             known.update((each.name, each.namespace.entry, DATABASE_ENTRY + each.namespace.database))
-        stored = resolve_name(table, known)
+        stored = resolve_name(table, known, ignores_case=True)
         for schema in self.tables:
             if schema.name == stored:
                 return schema

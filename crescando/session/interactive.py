@@ -44,7 +44,7 @@ class SerializableTransaction:
         """Return a table whose reads and writes belong to this transaction."""
         self._dispatcher.home.check_usable()
         catalog = self._dispatcher.catalog()
-        stored = resolve_name(name, catalog)
+        stored = resolve_name(name, catalog, ignores_case=True)
         return Table(self._dispatcher, stored if stored in catalog else self._find(name).name)
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:

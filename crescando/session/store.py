@@ -46,7 +46,7 @@ from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
+from crescando.query.dialects import NATIVE, VisibleSchemas, checked_dialect
 from crescando.query.view_changes import following_views
 from crescando.query.views import is_readable
 from crescando.registry import Choice
@@ -105,10 +105,12 @@ def _with_stored_names(schema: TableSchema, catalog: Catalog) -> TableSchema:
     """Resolve the names of a new table and of the tables that it references."""
     if schema.id >= 0:
         return schema  # It was read from a store or a backup, so it has stored names.
-    constraints = tuple(
-        msgspec.structs.replace(x, table=resolve_name(x.table, catalog)) if isinstance(x, ForeignKey) else x
-        for x in schema.constraints
-    )
+
+    def resolved(key: ForeignKey) -> ForeignKey:
+        table = resolve_name(key.table, catalog, ignores_case=key.table != schema.name)
+        return msgspec.structs.replace(key, table=table)
+
+    constraints = tuple(resolved(x) if isinstance(x, ForeignKey) else x for x in schema.constraints)
     return msgspec.structs.replace(schema, name=resolve_name(schema.name, catalog), constraints=constraints)
 
 
@@ -148,7 +150,7 @@ class Session:
 
     def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool, dialect: str) -> None:
         self._dispatcher, self._dialect = dispatcher, checked_dialect(dialect)
-        dispatcher.atomic_statements = atomic_statements or dialect == POSTGRES
+        dispatcher.atomic_statements = atomic_statements
         dispatcher.order = SessionOrder(dispatcher)
         self.name = name
         self._subsessions: set[Session] = set()
@@ -439,18 +441,20 @@ class Session:
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
         """Return the table called `name`, which is ``table`` in the default schema, or ``schema.table``.
 
+        Without an exact match, the name can differ in case.
+
         Raises
         ------
         UnknownTableError
             If the table does not exist.
         StatementError
-            If it is a view, which only SQL can read.
+            If it is a view, which only SQL can read, or if several tables match in another case.
         """
         from crescando.client.table import Table
 
         self._dispatcher.check_entry()
         catalog = self._dispatcher.backend.catalog()
-        cached = catalog.get(name) or catalog.get(resolve_name(name, catalog))
+        cached = catalog.get(name) or catalog.get(resolve_name(name, catalog, ignores_case=True))
         if cached is not None and _is_table(cached):
             return Table(self._dispatcher, cached.name)
         return self.table_nowait(name).result(timeout_s)
@@ -461,7 +465,7 @@ class Session:
         from crescando.client.table import Table
 
         def found(catalog: Catalog) -> Table:
-            schema = catalog.get(resolve_name(name, catalog))
+            schema = catalog.get(resolve_name(name, catalog, ignores_case=True))
             if schema is None or not schema.is_listed:
                 raise UnknownTableError(name, _names(catalog, _is_table))
             if schema.view:
@@ -613,13 +617,14 @@ class Session:
         RefusedError
             If a foreign key or a view depends on it.
         """
-        self._refresh_if_qualified(name, timeout_s)
-        self.drop_table_nowait(self.table(name, timeout_s=timeout_s).name).result(timeout_s)
+        # An outdated catalog could lack the exact name, and offer another table.
+        self.drop_table_nowait(self.table_nowait(name).result(timeout_s).name).result(timeout_s)
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_table`, but return a handle."""
         self._dispatcher.check_entry()
-        future = self._dispatcher.backend.drop_table(resolve_name(name, self._dispatcher.backend.catalog()))
+        backend = self._dispatcher.backend
+        future = backend.drop_table(resolve_name(name, backend.catalog(), ignores_case=True))
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
     def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
@@ -635,8 +640,7 @@ class Session:
         from crescando.client.alteration.changes import alter_table
         from crescando.client.table import Table
 
-        self._refresh_if_qualified(new, timeout_s)
-        old = self.table(old, timeout_s=timeout_s).name
+        old = self.table_nowait(old).result(timeout_s).name
         new = resolve_name(new, self._dispatcher.backend.catalog())
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
         return Table(self._dispatcher, new)
@@ -1389,11 +1393,7 @@ class Store[C](Session):
                     f"session {name!r} is already open with dialect={found.dialect!r}; "
                     "close it or use another name"
                 )
-            elif (
-                atomic_statements is not None
-                and found.dialect == NATIVE
-                and found.atomic_statements != is_atomic
-            ):
+            elif atomic_statements is not None and found.atomic_statements != is_atomic:
                 raise SpecError(
                     f"session {name!r} is already open with atomic_statements={found.atomic_statements}; "
                     "close it or use another name"

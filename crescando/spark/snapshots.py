@@ -153,7 +153,7 @@ def _schema(store: Store[Any], options: ReadOptions) -> TableSchema:
         from crescando.query.views import view_of_query  # Most reads need no SQL planner.
 
         return view_of_query(options.query, catalog)
-    found = catalog.get(resolve_name(options.table, catalog))
+    found = catalog.get(resolve_name(options.table, catalog, ignores_case=True))
     return found if found is not None and found.view else store.table(options.table).schema
 
 

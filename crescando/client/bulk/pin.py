@@ -212,7 +212,7 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     while True:
         catalog = deadline.wait(dispatcher.backend.refresh_catalog())
-        names = list(dict.fromkeys(resolve_name(name, catalog) for name in tables))
+        names = list(dict.fromkeys(resolve_name(name, catalog, ignores_case=True) for name in tables))
         for name in names:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))

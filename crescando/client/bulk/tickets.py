@@ -269,7 +269,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
         return tuple(name for name in schema.column_names if write != "delete" or name in keys)
     if isinstance(columns, str):
         raise StatementError(f"columns must be a list of names, not {columns!r}")
-    names = list(columns)
+    names = list(map(schema.column_meant_by, columns))
     for name in names:
         schema.column(name)
         if names.count(name) > 1:

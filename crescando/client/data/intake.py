@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -39,6 +40,23 @@ class TypedRows:
     omitted: Mapping[str, Mask] = field(default_factory=dict)
 
 
+def _by_stored_names(given: Mapping[str, Any], schema: TableSchema) -> Mapping[str, Any]:
+    """Return the columns of an input under the table's names, which may have another case."""
+    names = schema.column_names
+    if all(name in names for name in given):
+        return given
+    columns: dict[str, Any] = {}
+    for name, values in given.items():
+        # itertuples() adds the index, and renames columns that are not identifiers to _1, _2, ...
+        if (stored := schema.column_meant_by(name)) not in names:
+            hint = _ITERTUPLES if re.fullmatch(r"_[0-9]+|Index", name) else ""
+            raise UnknownColumnError(name, schema.name, names, hint)
+        if stored in columns:
+            raise TypeMismatchError(f"the input spells column {stored!r} in two ways; use one of them")
+        columns[stored] = values
+    return columns
+
+
 def convert_rows(
     schema: TableSchema, rows: object, *, fills_missing: bool = True, nan_is_null: bool | None = None
 ) -> TypedRows:
@@ -65,12 +83,7 @@ def convert_rows(
         For an unsuitable container or value, a missing column, or columns of unequal length.
     """
     raw = split_columns(rows, schema, fills_missing=fills_missing)
-    names = schema.column_names
-    for name in raw:
-        if name not in names:
-            # itertuples() adds the index, and renames columns that are not identifiers to _1, _2, ...
-            hint = _ITERTUPLES if re.fullmatch(r"_[0-9]+|Index", name) else ""
-            raise UnknownColumnError(name, schema.name, names, hint)
+    raw = _by_stored_names(raw, schema)
     required = schema.required_keys
     if fills_missing:
         required |= {column.name for column in schema.columns if not column.nullable}

@@ -9,7 +9,7 @@ the conversion would cost more than the write.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator, Mapping, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import contextmanager
 from copy import deepcopy
 from typing import Any
@@ -187,6 +187,7 @@ def _nested(schema: TableSchema | None) -> set[str]:
 
 def _is_one_row(rows: Mapping[str, Any], listed: list[str], schema: TableSchema | None) -> bool:
     """Return whether a dict is a row although its members `listed` hold lists."""
+    listed = list(map(schema.column_meant_by, listed)) if schema else listed
     if len(listed) < len(rows):
         return _nested(schema).issuperset(listed)
     are_flat = (is_list(each) and not any(map(is_list, each)) for each in rows.values())
@@ -290,11 +291,13 @@ def _split_pandas(frame: Any, schema: TableSchema | None) -> Mapping[str, object
     columns = _unique(
         (str(name) if isinstance(name, (int, np.integer)) else name, series) for name, series in frame.items()
     )
+    stored: Callable[[str], str] = str if schema is None else schema.column_meant_by
+    taken = set(map(stored, columns)) if any(frame.index.names) else set()
     levels = _unique(
         (name, frame.index.get_level_values(level))
         for level, name in enumerate(frame.index.names)
-        if name and isinstance(name, str) and name not in columns
-        if schema is None or name in schema.column_names
+        if name and isinstance(name, str) and stored(name) not in taken
+        if schema is None or stored(name) in schema.column_names
     )
     return levels | columns
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import secrets
 from asyncio import _get_running_loop
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -130,7 +130,10 @@ def submit_rows(
         and any(each.name == schema.partition_key for each in intake.definitions)
     ):
         # The column names are now known to be valid.
-        dispatcher.cache(key, RowPlan(source, shape, bytes_max))
+        plan = RowPlan(source, shape, bytes_max)
+        if type(row) is dict:
+            plan.use_keys(row)
+        dispatcher.cache(key, plan)
     is_checked = type(schema.partition) is CustomPartition and dispatcher.home is dispatcher
     if is_checked and _get_running_loop() is None and not cannot_wait():
         require_partitioner(dispatcher, schema, is_fresh=False)  # The caller may never ask for the result.
@@ -197,6 +200,11 @@ class RowPlan:
             self._key, self._position = self._names.index(schema.partition_key), position_function(schema)
         else:
             self._types += (DataType.INT64,)  # See `with_positions`.
+
+    def use_keys(self, keys: Iterable[str]) -> None:
+        """Expect dicts with these keys, whose case may differ from that of the columns."""
+        written = {self._schema.column_meant_by(each): each for each in keys}
+        self._names = [written.get(name, name) for name in self._names]
 
     def request(self, row: Any) -> Request | None:
         """Return the request, or None if `convert_rows` must convert the row or report its error."""
