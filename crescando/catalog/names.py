@@ -102,6 +102,9 @@ READ_AS_OWNER = "read as owner"
 CALLED_PLUGINS = "called plug-ins"
 """Among the `options` of a view that calls function plug-ins, with a JSON object of their signatures."""
 
+FRAME_TYPES = "frame types"
+"""Among the `options` of a view, with the types of its columns in data frames; see `frame_types`."""
+
 RESTORED = "restored"
 """Among the `options` of a table that was followed when its backup was taken, with the mirror's name."""
 

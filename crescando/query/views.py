@@ -14,6 +14,7 @@ from crescando.catalog.access import with_initial_access
 from crescando.catalog.names import (
     CALLED_PLUGINS,
     FORMER_SOURCES,
+    FRAME_TYPES,
     GAP,
     ROW_SECURITY,
     SOURCE_CAVEATS,
@@ -271,7 +272,7 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
     options = tuple(
         each
         for each in old.options
-        if each[0] not in (*of_source, CALLED_PLUGINS, SOURCE_CAVEATS, ROW_SECURITY)
+        if each[0] not in (*of_source, CALLED_PLUGINS, SOURCE_CAVEATS, ROW_SECURITY, FRAME_TYPES)
     )
     return replace(
         old,

@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.data.frame_types import FrameTypes, converted_pages
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.pandas import converted_values, frame
 from crescando.client.data.room import array_bytes, frame_bytes, require_room, row_bytes
@@ -45,6 +46,10 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     ``timestamp`` is returned in UTC, and a ``timestamp_ntz`` without a time zone. A large conversion that
     does not fit into memory raises `QueryMemoryError`.
 
+    In PostgreSQL's dialect, means, variances and quotients are ``numeric``. `rows` returns them as
+    ``Decimal``, whereas NumPy, pandas, Arrow and Polars get ``float64``, and ``int64`` for a sum of integers
+    if all values fit. Stored numerics stay exact.
+
     An SQL query can repeat a column name. `dicts`, `to_numpy` and `to_polars` then number the repetitions:
     ``id``, ``id_1``.
 
@@ -63,6 +68,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     latest: Position
     _page: ResultPage
     warnings: tuple[str, ...] = ()
+    _frame_types: FrameTypes = ()
 
     @staticmethod
     def of(
@@ -98,7 +104,8 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         columns = [column.slice(start, stop) for column in self._columns]
         rows = np.arange(len(columns[0]))
         columns = [take(each, rows) if each.type.is_textual else each for each in columns]
-        return Answer.of(self.position, self.names, columns, self.latest)
+        page = ResultPage.of((), self.names, tuple(columns))
+        return Answer(self.position, self.latest, page, (), self._frame_types)
 
     @property
     def types(self) -> tuple[DataType, ...]:
@@ -151,6 +158,10 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             require_room(measure(pages))
         return pages
 
+    def _frame_pages(self, measure: Callable[[Sequence[Page]], int]) -> Sequence[Page]:
+        """Like `_pages_with_room`, with the column types of data frames."""
+        return converted_pages(self._pages_with_room(measure), self._frame_types)
+
     def stored_rows(self) -> list[tuple[Any, ...]]:
         """Return the rows in the internal form of their types, for a plug-in that encodes them exactly."""
         page = self._page
@@ -159,14 +170,16 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     def by_column(self) -> list[Answer]:
         """Return one answer per column, without copying or converting them."""
         pairs = zip(self.names, self._columns, strict=True)
-        return [Answer.of(self.position, (name,), (column,), self.latest) for name, column in pairs]
+        pages = (ResultPage.of((), (name,), (column,)) for name, column in pairs)
+        kinds = self._frame_types
+        return [Answer(self.position, self.latest, x, (), kinds[n : n + 1]) for n, x in enumerate(pages)]
 
     def slice(self, start: int, stop: int | None = None) -> Answer:
         """Return the rows ``[start:stop]`` as an answer, without copying or converting them."""
         page = self._page
         rows = range(page.start, page.stop)[start:stop]
         part = ResultPage(page.scope, page.block, rows.start, rows.start + len(rows))
-        return Answer(self.position, self.latest, part)
+        return Answer(self.position, self.latest, part, (), self._frame_types)
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         if len(self) > CHECKED_ROWS:
@@ -190,7 +203,8 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             A column that contains NULL is a masked array.
         """
         self._pages_with_room(frame_bytes)
-        return dict(zip(_unique_names(self.names), map(numpy_array, self._columns), strict=True))
+        (columns,) = converted_pages([self._columns], self._frame_types)
+        return dict(zip(_unique_names(self.names), map(numpy_array, columns), strict=True))
 
     def to_pandas(self) -> Any:
         """Return a pandas DataFrame.
@@ -205,13 +219,13 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         ModuleNotFoundError
             If pandas is not installed.
         """
-        return frame(self.names, self._pages_with_room(frame_bytes))
+        return frame(self.names, self._frame_pages(frame_bytes))
 
     def to_arrow(self) -> Any:
         """Return a pyarrow Table.
 
-        A ``vardecimal`` column becomes ``decimal128`` at the largest scale of its values, or strings if they
-        do not fit.
+        An exact ``vardecimal`` column becomes ``decimal128`` at the largest scale of its values, or strings
+        if they do not fit.
 
         Raises
         ------
@@ -222,7 +236,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
         from crescando.client.data.arrow_results import paged_array
 
-        columns = zip(*self._pages_with_room(array_bytes), strict=True)
+        columns = zip(*self._frame_pages(array_bytes), strict=True)
         return pa.Table.from_arrays(list(map(paged_array, self.names, columns)), list(self.names))
 
     def to_polars(self) -> Any:

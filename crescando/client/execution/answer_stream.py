@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_reader import batch_reader
+from crescando.client.data.frame_types import converted_pages
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.room import array_bytes, require_room
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, wait, wait_async
@@ -18,6 +19,7 @@ from crescando.common.signals import ends_work
 from crescando.common.threads import Future, Mutex
 from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadLostError, StatementError
+from crescando.schema import DataType
 
 _WHAT = "the next page of the result"
 
@@ -60,6 +62,7 @@ class AnswerStream:
         self._whole: Answer | None = None
         """The complete result, if the stream only slices it and no page has been read."""
         self._no_rows = Answer.of(first.position, first.names, first._no_rows())
+        self._frame_types = first._frame_types
         self._error: Exception | None = None
         self._is_exhausted = False
         self._owner: object = None
@@ -174,22 +177,28 @@ class AnswerStream:
             if n_bytes > paging.PAGE_BYTES:
                 require_room(n_bytes)
         rows = PagedBlock.whole(self.names, pages or self._no_rows._pages())
-        return Answer(self.position, self.position, rows, self.warnings)
+        return Answer(self.position, self.position, rows, self.warnings, self._frame_types)
 
     def to_arrow_reader(self) -> Any:
         """Return the remaining rows as a ``pyarrow.RecordBatchReader``, which then owns the stream.
 
-        Its types are those of `Answer.to_arrow`, except that ``vardecimal`` values are strings: the scale
-        that would hold them all is unknown until the last page. Closing the reader closes the stream.
+        Its types are those of `Answer.to_arrow`, except that exact ``vardecimal`` values are strings, and
+        that sums of ``bigint`` stay decimals: the type that would hold them all is unknown until the last
+        page. Closing the reader closes the stream.
         """
         self._check_unread(None)
         batches = _Batches(self)
         return batch_reader(self._arrow_schema(), batches, self.close, batches.export)
 
-    def _arrow_schema(self) -> Any:
+    def _record_batches(self, page: Answer) -> list[Any]:
         from crescando.client.data.arrow_results import record_batches
 
-        (empty,) = record_batches(self.names, self._no_rows._columns)
+        floats = tuple(each if each is DataType.FLOAT64 else None for each in self._frame_types)
+        (columns,) = converted_pages([page._columns], floats)
+        return record_batches(self.names, columns)
+
+    def _arrow_schema(self) -> Any:
+        (empty,) = self._record_batches(self._no_rows)
         return empty.schema
 
     def __arrow_c_schema__(self) -> object:
@@ -251,14 +260,12 @@ class _Batches:
         return self
 
     def __next__(self) -> Any:
-        from crescando.client.data.arrow_results import record_batches
-
         stream = self._stream
         stream._take_over(self._identity)
         while not stream._batches:
             page = stream._next_page()
             try:
-                stream._batches = record_batches(page.names, page._columns)[::-1] if len(page) else []
+                stream._batches = stream._record_batches(page)[::-1] if len(page) else []
             except BaseException as error:
                 stream._fail(error)
                 raise

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from crescando.catalog.originals import Original
 from crescando.errors import PostgresError
+from crescando.schema import DataType
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres.types import (
     Type,
@@ -240,6 +241,8 @@ class Value(Struct, eq=False):
     """The domain that it has on its source; see `source_domains`."""
     normal: Node | None = None
     """`node`, if that yields ``jsonb`` in its text form. A copy with another node thus loses the mark."""
+    frame_type: DataType | None = None
+    """For a computed ``numeric``, the type that data frames use instead; see `frame_types`."""
 
     @classmethod
     def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
@@ -249,7 +252,15 @@ class Value(Struct, eq=False):
     def reference(self, name: str = "", node: Node = _ABSENT) -> Value:
         """Return a value of the same type and meaning, for a column that holds this one."""
         normal = node if self.normal is self.node else None
-        return Value(node, self.type, name, meaning=self.meaning, domain=self.domain, normal=normal)
+        return Value(
+            node,
+            self.type,
+            name,
+            meaning=self.meaning,
+            domain=self.domain,
+            normal=normal,
+            frame_type=self.frame_type,
+        )
 
     @property
     def is_normal(self) -> bool:

@@ -10,7 +10,7 @@ from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, dependent_views, sources_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.parser.namespaces import OWN_ROLES
-from crescando.sql.postgres import like
+from crescando.sql.postgres import frame_types, like
 from crescando.sql.postgres.alter import bind_alteration
 from crescando.sql.postgres.bound_values import Strength
 from crescando.sql.postgres.comments import bind_comment
@@ -21,6 +21,7 @@ from crescando.sql.postgres.elements import bind_element, stored
 from crescando.sql.postgres.literals import cast_node, unsupported
 from crescando.sql.postgres.meanings import is_record, source_type
 from crescando.sql.postgres.reader import built_in_column_type, column_type_of, declared_of
+from crescando.sql.postgres.resolver import missing_column
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
@@ -35,7 +36,7 @@ from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.stages import with_copies_marked
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.type_ddl import bind_type_definition, require_no_type
-from crescando.sql.postgres.types import INT8, NUMERIC, TEXT, VARDECIMAL, Type, type_of
+from crescando.sql.postgres.types import FLOAT4, INT8, NUMERIC, TEXT, VARDECIMAL, Type, type_of
 from crescando.sql.postgres.user_types import column_of
 from crescando.sql.postgres.values import Value, assigned, cast, converted, named, scalar
 from crescando.sql.search_path import Name
@@ -132,7 +133,7 @@ def _require_analyzed(table: Node, binder: StatementBinder) -> None:
     table.args["stored"] = schema.name
     for name in (each.name for each in table.columns):
         if name not in schema.column_names:
-            raise PostgresError("42703", f'column "{name}" of relation "{table.name}" does not exist')
+            raise missing_column(name, schema, table.name)
 
 
 def _stored_query(
@@ -143,7 +144,7 @@ def _stored_query(
     has_users: bool = False,
     typed: Mapping[int, Type] | None = None,
 ) -> tuple[Node, list[Value]]:
-    """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
+    """Bind a query whose outputs become columns. The store would give a computed number 64 bits."""
 
     def convert(index: int, value: Value) -> Value:
         value = named(value)
@@ -169,15 +170,17 @@ def _stored_query(
             raise unsupported(f"a column of type {value.type}", "Cast it to text.")
         if value.type.name in ("name", "char"):
             return converted(value, TEXT.array if value.type.is_array else TEXT)
-        is_narrow = (
-            value.type.is_integer and value.type != INT8 and not (is_column(value) and any(value.origin))
-        )
-        return cast(value.node, value.type) if is_narrow else value
+        is_stored = is_column(value) and any(value.origin)
+        return cast(value.node, value.type) if _is_narrow(value.type) and not is_stored else value
 
     query = binder.query(node)
     if not query.outputs:
         raise unsupported("a table or view without columns", "Select at least one column.")
     return query.converted(convert)
+
+
+def _is_narrow(kind: Type) -> bool:
+    return kind == FLOAT4 or (kind.is_integer and kind != INT8)
 
 
 def _was_stored_as(value: Value, column: ColumnDef) -> bool:
@@ -186,7 +189,8 @@ def _was_stored_as(value: Value, column: ColumnDef) -> bool:
         return False
     if value.type.name == "numeric":
         return not value.type.length and column.type is DataType.FLOAT64
-    return value.type.is_integer and value.type != INT8 and column.type is DataType.INT64
+    widest = DataType.INT64 if value.type.is_integer else DataType.FLOAT64
+    return _is_narrow(value.type) and column.type is widest
 
 
 def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
@@ -223,7 +227,7 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
             each.type.is_stored_as_string
             or each.type.enum
             or each.type.name == "numeric"
-            or each.type.is_integer  # The store does not compute a widening cast.
+            or each.type.is_integer  # The store can compute it in another integer type.
             or declared_of(each.type)
         ):
             drops_length = each.type.only_pads and each.type not in unenforced
@@ -234,10 +238,10 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
                 kind.value = replace(kind.value, is_normalised=False)
     binder.scope = Scope()
     binder.scope.add(node.name, visible)
-    for each in node.expressions:
-        if any(part.key == "placeholder" for part in each.walk()):
+    for element in node.expressions:
+        if any(part.key == "placeholder" for part in element.walk()):
             raise unsupported("a parameter in a column or constraint", "Write the value.")
-        bind_element(each, node.name, binder)
+        bind_element(element, node.name, binder)
     constraints = [each for each in node.expressions if each.key != "add column"]
     node.args.update(expression=query, expressions=columns + constraints)
 
@@ -284,4 +288,4 @@ def _bind_view(node: Node, binder: StatementBinder) -> None:
             columns[-1].args.update(collation=collation, source_type=source_type(each))
     node.value = stored_sql(with_copies_marked(query))
     record_query(binder, node.expression)
-    node.args.update(expression=query, columns=columns)
+    node.args.update(expression=query, columns=columns, view_options=frame_types.view_options(outputs))

@@ -18,6 +18,7 @@ from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import (
     arrays,
     branches,
+    frame_types,
     locales,
     long_lists,
     loose_constants,
@@ -32,7 +33,7 @@ from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.quantifiers import quantified
-from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.resolver import Resolver, missing_table
 from crescando.sql.postgres.scope import FIELD, BoundQuery, Scope, position_of, selected_from
 from crescando.sql.postgres.shared_draws import changes_sequence, is_volatile
 from crescando.sql.postgres.source_bodies import InlinedCall
@@ -132,7 +133,7 @@ class ScalarBinder(ABC):
         """Return a table or view by its stored name."""
         schema = self.used[name] = self.schemas.get(name)
         if schema is None:
-            raise PostgresError("42P01", f'relation "{name}" does not exist', position=position)
+            raise missing_table(name, position)
         return schema
 
     def condition(self, node: Node, place: str) -> Node:
@@ -153,6 +154,8 @@ class ScalarBinder(ABC):
         is_built_in = node.key in ("cast", "function") and node not in self.source_calls
         if is_built_in and _converts_constant(node, operands, value):
             self.inputs.conversions.append(value.node)
+        if frame_types.is_numeric(value):
+            value = frame_types.derived(value, node, operands)
         if self.collation:
             value = self._with_meaning(value, node, operands)
         if self.source and node not in self.source_calls:
@@ -580,7 +583,13 @@ class ScalarBinder(ABC):
             kind = NUMERIC if value.type.name == "numeric" else value.type
             value = replace(converted([*results, other][taken], kind), literal=None)
         domain = common_domain([each.value for each in outcomes]) if self.source else ""
-        return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak, domain=domain)
+        return replace(
+            value,
+            name="case" if is_weak else other.name,
+            is_name_weak=is_weak,
+            domain=domain,
+            frame_type=frame_types.common([other, *results]),
+        )
 
 
 def _converts_constant(node: Node, operands: Sequence[Value], result: Value) -> bool:

@@ -10,7 +10,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import meanings, row_addresses, rows, rules, sequences
+from crescando.sql.postgres import frame_types, meanings, row_addresses, rows, rules, sequences
 from crescando.sql.postgres.any_case import respelled
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
@@ -594,7 +594,12 @@ def _opaque(tree: Node, outputs: list[Value]) -> BoundQuery:
 
 def _output(kind: Type, name: str, inputs: Sequence[Value]) -> Value:
     meaning = meanings.common(inputs) if meanings.has_meaning(kind) else None
-    return replace(Value.of(kind, name), meaning=meaning, domain=common_domain(inputs))
+    return replace(
+        Value.of(kind, name),
+        meaning=meaning,
+        domain=common_domain(inputs),
+        frame_type=frame_types.common(inputs),
+    )
 
 
 def _has_key(value: Value) -> bool:

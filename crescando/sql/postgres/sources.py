@@ -15,11 +15,20 @@ from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import functions, json_records, locales, meanings, operators, rows, rules
+from crescando.sql.postgres import (
+    frame_types,
+    functions,
+    json_records,
+    locales,
+    meanings,
+    operators,
+    rows,
+    rules,
+)
 from crescando.sql.postgres.calls import CallBinder
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.resolver import missing_relation
+from crescando.sql.postgres.resolver import missing_relation, missing_table
 from crescando.sql.postgres.sampling import sampled
 from crescando.sql.postgres.scope import (
     Scope,
@@ -35,7 +44,7 @@ from crescando.sql.postgres.source_checks import check_settings_read
 from crescando.sql.postgres.source_domains import common_domain
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
-from crescando.sql.postgres.values import Value, common_type, converted, scalar, unified
+from crescando.sql.postgres.values import Value, common_type, materialized, scalar, unified
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
 
@@ -230,6 +239,8 @@ class Sources(CallBinder, ABC):
             item.args["db"] = identifier(SCHEMA) if is_shadowed else None
             table = locales.with_current_types(table, self.schemas)
             columns = columns_of(table, self._source_collation(table), CLOCK.get().zone == READERS_ZONE)
+            if table.view:
+                columns = frame_types.of_view(table, columns)
             if table.view and not self._is_view_definition:
                 check_settings_read(table, self.schemas, can_expose=bool(self.system))
             if self.source:
@@ -306,7 +317,7 @@ class Sources(CallBinder, ABC):
     def _system_relation(self, name: str, node: Node) -> tuple[Node, list[Value]]:
         if not (relation := self.system and self.system.relations.get(name)):
             shown = name if node.db else node.name
-            raise PostgresError("42P01", f'relation "{shown}" does not exist', position=position_of(node))
+            raise missing_table(shown, position_of(node))
         if self.source and name == "pg_catalog.pg_settings":
             self.source.session_values(self.source.setters, "pg_settings")
         return relation.node(), [Value.of(kind, each) for each, kind in relation.types.items()]
@@ -447,7 +458,7 @@ def _may_sort_by_set(select: Node) -> bool:
 def _merged(pair: Sequence[Value], side: str) -> Value:
     """Return the column that USING makes of two. An inner join prefers one that needs no conversion."""
     kind, name = common_type(pair, "JOIN/USING"), pair[0].name
-    a, b = (converted(x, kind) for x in pair)
+    a, b = (materialized(x, kind) for x in pair)
     is_right = side == "RIGHT" or (not side and pair[0].type != kind == pair[1].type)
     value = Value(function("coalesce", a.node, b.node), kind) if side == "FULL" else b if is_right else a
     # The parentheses make `select_list` expand ``*``, which would select both columns.
@@ -459,6 +470,7 @@ def _merged(pair: Sequence[Value], side: str) -> Value:
         is_required=False,
         meaning=meanings.common(pair),
         domain=common_domain(pair),
+        frame_type=frame_types.common(pair),
     )
 
 

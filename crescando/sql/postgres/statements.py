@@ -15,12 +15,12 @@ from crescando.catalog.sources import READERS_ZONE, gap_warnings
 from crescando.datatypes.collations import doubt_about
 from crescando.engine.functions import plugins
 from crescando.errors import PostgresError
-from crescando.schema import TableSchema, sources_of
+from crescando.schema import DataType, TableSchema, sources_of
 from crescando.sql.bound import Bound, Source
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.postgres import locales
+from crescando.sql.postgres import frame_types, locales
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
@@ -110,6 +110,8 @@ class Translated:
     """Whether an output has a `ResultField.padded_width`."""
     is_write: bool = False
     """Whether the statement can change the store, as a query does that has a write in WITH."""
+    frame_types: tuple[DataType | None, ...] = ()
+    """The types of the `outputs` in data frames; see `frame_types.of_outputs`."""
     is_direct: bool = field(init=False)
     """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
 
@@ -157,6 +159,7 @@ class Translated:
             names=self.names,
             is_padded=self.is_padded,
             is_write=self.is_write,
+            frame_types=self.frame_types,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -331,6 +334,7 @@ class Statement:
             names=tuple(each.name for each in fields),
             is_padded=any(each.padded_width for each in fields),
             is_write=not (is_query or is_explain),
+            frame_types=frame_types.of_outputs(shown),
         )
         return translated, None if self.kind == "ddl" else template
 
@@ -378,7 +382,7 @@ def _check_source(binder: StatementBinder, tree: Node, outputs: Sequence[Value])
             raise refusal(doubt, "55000")
     if source and tree.key == "create view" and (source.is_view or binder.collation):
         own = source.caveats if source.is_view else Caveats(without_children=source.caveats.without_children)
-        tree.args["view_options"] = ((SOURCE_CAVEATS, replace(own, collations=collations).encode()),)
+        tree.args["view_options"] += ((SOURCE_CAVEATS, replace(own, collations=collations).encode()),)
 
 
 def check_syntax(text: str) -> str:

@@ -29,6 +29,7 @@ from crescando.sql.postgres.types import (
     BPCHAR,
     FLOAT4,
     FLOAT8,
+    INT2,
     INT4,
     INT8,
     NUMERIC,
@@ -301,11 +302,21 @@ def _numeric(value: Value, kind: Type) -> Value:
     )
 
 
+def materialized(value: Value, kind: Type) -> Value:
+    """Like `converted`, which leaves a widened integer in its narrow type in the store, but with a cast."""
+    result = converted(value, kind)
+    is_widened = value.type in (INT2, INT4) and kind in (INT4, INT8) and result.node is value.node
+    # The store gives a constant 64 bits, and a parameter the type of its value.
+    if not is_widened or value.type == kind or value.node.key in ("slot", "placeholder"):
+        return result
+    return replace(cast(value.node, kind), bare=value.bare)
+
+
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
     value = verbatim(value, kind)
     if kind.category != "string" or not (length := kind.length or int(kind.name == "char")):
-        return converted(value, kind)
+        return materialized(value, kind)
     if kind.name == "char" and value.type.category not in ("string", "unknown"):
         raise unsupported(f"a cast from {value.type} to {kind}")
     cut = function("left", converted(value, kind.base).node, constant(length))
