@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA
-from crescando.errors import PostgresError
+from crescando.errors import PostgresError, UnknownName
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import meanings, row_addresses
@@ -206,7 +206,15 @@ class Scope:
         if name == row_addresses.NAME and any(x.stored_aliases(alias) for x in self.levels()):
             raise row_addresses.refusal(position)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
-        raise PostgresError("42703", f"column {shown.replace(FIELD, '.')} does not exist", position=position)
+        message = f"column {shown.replace(FIELD, '.')} does not exist"
+        raise PostgresError("42703", message, position=position, unknown=self._unknown(alias, name, position))
+
+    def _unknown(self, alias: str, name: str, position: int) -> UnknownName:
+        """Describe a reference that matches no column, with the columns that it could have named."""
+        if alias:
+            return UnknownName(alias, name, tuple(x.name for x in self.owner(alias, position).tables[alias]))
+        columns = tuple(each.name for scope in self.levels() for each in scope.columns)
+        return UnknownName(", ".join(self.tables), name, columns)
 
     def respelled_column(self, alias: str, name: str, position: int) -> str:
         """Return the name of the nearest column that differs from a reference only in case, if any."""
@@ -347,6 +355,7 @@ def _column(node: Node, of: Value) -> Value:
         meaning=of.meaning,
         domain=of.domain,
         normal=node if of.normal is of.node else None,
+        frame_type=of.frame_type,
     )
 
 
