@@ -1,19 +1,23 @@
 """Binds a statement whose names may be stored in another case; see `any_case`.
 
 `Scope` and `Resolver` respell the names that they look up. This module respells, in the parsed tree, those
-that they never see: the columns that a write or a definition lists, and the tables of DDL.
+that they never see: WITH queries, the columns that a write or a definition lists, and the tables of DDL.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
+from crescando.catalog.source_objects import objects_of
+from crescando.catalog.sources import mirror_entries
 from crescando.engine.guard import call_with
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sql.postgres.any_case import WORDS, respelled, words_of
+from crescando.sql.clock import CLOCK
+from crescando.sql.postgres.any_case import WORDS, Words, respelled, words_of
 from crescando.sql.postgres.resolver import Resolver
-from crescando.sql.postgres.statements import Statement
+from crescando.sql.postgres.statements import Statement, Translated
+from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.search_path import Name
 from crescando.sql.tree import QUERIES, WRITES, Node
 
@@ -24,28 +28,65 @@ _ON_TABLES = frozenset(
 """The DDL whose subject is a table or view that must exist."""
 _ON_COLUMNS = ("column", "drop column", "rename column", "set placement")
 
+_Binding = tuple[Translated, TreeTemplate | None]
+_Bind = Callable[[Statement], _Binding]
 
-def bound_in_any_case[T](
-    statement: Statement, schemas: Mapping[str, TableSchema], bind: Callable[[Statement], T]
-) -> T:
+
+def bound_in_any_case(statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind) -> _Binding:
     """Apply `bind` to a statement, and again with names in any case if it misses a table or column."""
     try:
         return _bound(statement, schemas, bind)
     except PostgresError as error:
         if error.sqlstate not in _MISSING:
             raise
+        missed = error
     again = Statement(statement.text)
-    return call_with(WORDS, words_of(again.reader.tokens), lambda: _bound(again, schemas, bind))
+    words = words_of(again.reader.tokens)
+    translated, template = call_with(WORDS, words, lambda: _bound(again, schemas, bind))
+    if _may_mean_unpublished(translated, words, schemas):
+        raise missed
+    # Another client can create a table with the exact name, which using this one would not reveal.
+    translated.needs_refresh |= _has_respelled_table(translated)
+    return translated, template
 
 
-def _bound[T](statement: Statement, schemas: Mapping[str, TableSchema], bind: Callable[[Statement], T]) -> T:
+def _has_respelled_table(translated: Translated) -> bool:
+    missed = {name.casefold() for name, found in translated.used.items() if found is None}
+    return any(found and name.casefold() in missed for name, found in translated.used.items())
+
+
+def _may_mean_unpublished(translated: Translated, words: Words, schemas: Mapping[str, TableSchema]) -> bool:
+    """Return whether a follower's source can have a table or column with the exact name."""
+    for objects in map(objects_of, mirror_entries(schemas, CLOCK.get().path.database)):
+        columns = (each for table in translated.used for each in objects.unpublished_columns.get(table, ()))
+        if any(each in words for each in columns) or (objects.schemas and _has_respelled_table(translated)):
+            return True
+    return False
+
+
+def _bound(statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind) -> _Binding:
     body = statement._body
+    if WORDS.get() is not None:
+        _respell_with_queries(body, Resolver(schemas))
     if statement.kind == "ddl":  # Its planner would notice a missing name too late for a second attempt.
         call_with(WORDS, words_of(statement.reader.tokens), _respell_definition, body, Resolver(schemas))
     elif WORDS.get() is not None:
         for write in [each for each in body.walk() if each.key in WRITES and each.this]:
             _respell_write(write, Resolver(schemas))
     return bind(statement)
+
+
+def _respell_with_queries(body: Node, names: Resolver) -> None:
+    """Let a WITH query hide a table, unless only the table has the exact name."""
+    nodes = list(body.walk())
+    declared = {each.alias for each in nodes if each.key == "cte"}
+    targets = [each.this for each in nodes if each.key in WRITES]
+    for node in nodes if declared else ():
+        if node.key != "table" or node.this.key != "identifier" or node.db or node in targets:
+            continue
+        table = _table(node, names)
+        if node.name not in declared and not (table and table.local_name == node.name):
+            node.this.args["this"] = respelled(node.name, declared, node.this.start + 1) or node.name
 
 
 def _respell_write(write: Node, names: Resolver) -> None:
@@ -59,9 +100,6 @@ def _respell_write(write: Node, names: Resolver) -> None:
 
 
 def _respell_definition(body: Node, names: Resolver) -> None:
-    for key in body.walk(lambda each: each.key in QUERIES):
-        if key.key == "foreign key" and (referenced := _respell_table(key.args["table"], names)):
-            _respell_columns(key.expressions, referenced)
     if body.key == "create table" and body.args.get("may_exist"):
         _respell_existing(body, names)
     # With IF EXISTS, a statement on a missing object is valid, and must not reach another one.
@@ -69,6 +107,19 @@ def _respell_definition(body: Node, names: Resolver) -> None:
         for subject in [body.this] if body.this else body.expressions:
             if (table := _respell_table(subject, names)) and body.this:
                 _respell_actions(body, table)
+    for key in body.walk(lambda each: each.key in QUERIES):
+        if key.key == "foreign key":
+            _respell_reference(key, body, names)
+
+
+def _respell_reference(key: Node, body: Node, names: Resolver) -> None:
+    """Respell what a foreign key references, except for what its own statement creates."""
+    if body.key == "create table" and key.args["table"].name == body.this.name:
+        return
+    if referenced := _respell_table(key.args["table"], names):
+        is_own = body.key == "alter table" and _table(body.this, names) == referenced
+        added = _added_columns(body, referenced) if is_own else set()
+        _respell_columns([each for each in key.expressions if each.name not in added], referenced)
 
 
 def _respell_existing(creation: Node, names: Resolver) -> None:
@@ -81,22 +132,34 @@ def _respell_existing(creation: Node, names: Resolver) -> None:
 
 
 def _respell_actions(body: Node, table: TableSchema) -> None:
-    nodes = list(body.walk(lambda each: each.key in QUERIES))
-    created = [x.this for x in nodes if x.key == "add column" and not x.args.get("may_exist")]
-    known = {each.name for each in created}
-    for node in nodes:
+    added = _added_columns(body, table)
+    for node in body.walk(lambda each: each.key in QUERIES):
         columns = list(node.columns)
         # The parser marks each action of ALTER COLUMN, and ADD COLUMN.
         names_column = node.key in _ON_COLUMNS or node.args.get("is_postgres")
         if names_column and node.this and not (node.key == "drop column" and node.args["may_be_missing"]):
             columns.append(node.this)
-        _respell_columns([each for each in columns if each.name not in known], table)
+        _respell_columns([each for each in columns if each.name not in added], table)
+
+
+def _added_columns(body: Node, table: TableSchema) -> set[str]:
+    """Return the columns that a statement creates. IF NOT EXISTS respects those that it does not drop."""
+    dropped = {each.name for each in body.expressions if each.key == "drop column"}
+    kept = {each.casefold() for each in table.column_names if each not in dropped}
+    return {
+        each.name
+        for each in body.expressions
+        if each.key == "add column" and not (each.args.get("may_exist") and each.name.casefold() in kept)
+    }
 
 
 def _table(node: Node, names: Resolver) -> TableSchema | None:
     """Return the relation of a name, if any. The binder reports what is wrong with it."""
     try:
-        return names.relation(Name.of(node))
+        name = Name.of(node)
+        found = names.relation(name)
+        # Indexes share the names of relations, and ALTER TABLE can rename one.
+        return None if found and found.local_name != name.local and names.index(name) else found
     except PostgresError:
         return None
 

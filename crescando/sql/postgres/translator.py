@@ -7,12 +7,14 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from crescando.catalog.sources import is_copying
+from crescando.common.logs import get_logger
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
 from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
+from crescando.sql.postgres.interval_units import misread_units
 from crescando.sql.postgres.respelling import bound_in_any_case
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.system import SystemCatalog
@@ -28,6 +30,8 @@ VARIANTS_MAX = 32
 """The number of translations of one shape."""
 
 _INSERT = re.compile(r"\b(?:insert(?:\s+or\s+\w+)?|replace)\s+into\b", re.IGNORECASE)
+
+_log = get_logger(__name__)
 
 
 class PostgresTranslator:
@@ -89,6 +93,9 @@ class PostgresTranslator:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = parsed or Statement(text)
         translated, template = bound_in_any_case(statement, schemas, partial(self._bound, schemas, oids))
+        for warning in misread_units(statement.reader.tokens) if translated.source else ():
+            _log.warning("%s", warning)  # A write has no result that could carry it.
+            translated.warnings += (warning,)
         has_table = any(each and each.kind in ("table", "view") for each in translated.used.values())
         if not has_table and is_copying(schemas):  # It will get the collation of the arriving tables.
             return translated

@@ -516,3 +516,15 @@ def test_an_invoker_view_and_generated_columns_need_the_privileges_of_their_tabl
         assert [answer(ours, each) for each in queries] == [[], [], []]
         ours.execute("RESET ROLE; REVOKE SELECT ON pay FROM dash; SET ROLE dash")
         assert [answer(ours, each) for each in queries] == ["42501", "42501", []]
+
+
+def test_an_unpublished_name_does_not_find_one_in_another_case(pair):
+    script = """CREATE TABLE "Users" ("Id" int PRIMARY KEY, "Pin" int, pin int);
+        INSERT INTO "Users" VALUES (1, 2, 3); CREATE TABLE users (id int PRIMARY KEY)"""
+    pair.start(script, published='TABLE "Users" ("Id", "Pin")')
+    pair.follower.wait(WAIT_S)
+    with pytest.raises(psycopg.errors.UndefinedTable):
+        rows(pair.server.url, "SELECT count(*) FROM users")
+    with pytest.raises(psycopg.errors.UndefinedColumn):
+        rows(pair.server.url, 'SELECT u.pin FROM "Users" u')
+    assert rows(pair.server.url, 'SELECT id FROM "Users"') == ([b"Id"], [[b"1"]])

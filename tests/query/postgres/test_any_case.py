@@ -1,9 +1,11 @@
 """An unquoted name finds a table or column in another case, unless the statement is valid without that."""
 
+from contextlib import suppress
+
 import pytest
 
 import crescando
-from crescando.errors import CrescandoError, PostgresError
+from crescando.errors import ConstraintError, CrescandoError, PostgresError
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +45,10 @@ def store(shared):
         ("SELECT total FROM orders, lines WHERE n = 1 AND größe = 'S'", ("total",), [(5,)]),
         ("SELECT (SELECT total FROM orders WHERE größe = 'S') AS x FROM lines WHERE n = 1", ("x",), [(5,)]),
         ("WITH orders AS (SELECT 7 AS id) SELECT id FROM orders", ("id",), [(7,)]),
+        ('WITH "Orders" AS (SELECT 7 AS id) SELECT orders.id FROM orders', ("id",), [(7,)]),
+        ('WITH "Lines" AS (SELECT 7 AS "N") SELECT count(*) FROM lines, orders', ("count",), [(4,)]),
+        ("WITH [New] AS (SELECT max(id) FROM orders) SELECT * FROM New", ("max",), [(2,)]),
+        ('WITH "Orders" AS (SELECT id FROM orders) SELECT count(*) FROM orders', ("count",), [(2,)]),
         ("SELECT x.id FROM (SELECT * FROM orders) x WHERE total > 10 FOR UPDATE", ("Id",), [(2,)]),
         ("SELECT orders.* FROM orders WHERE id = 2", ("Id", "Total", "Date", "Größe"), [(2, 20, None, "L")]),
         ("SELECT id FROM orders UNION SELECT 0 ORDER BY id LIMIT 1", ("Id",), [(0,)]),
@@ -120,3 +126,48 @@ def test_of_several_spellings_only_the_written_one_is_found(store):
     assert [store.sql(f"SELECT count(*) FROM {x}").rows() for x in ("Orders", "ORDERS")] == [[(2,)], [(0,)]]
     with pytest.raises(PostgresError, match='"ORDERS" or "Orders"'):
         store.sql("SELECT * FROM orders")
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE TABLE orders (id int PRIMARY KEY, parent int REFERENCES orders)",
+        "CREATE TABLE orders (id int UNIQUE, parent int, FOREIGN KEY (parent) REFERENCES public.orders (id))",
+    ],
+)
+def test_a_new_table_references_itself(store, definition):
+    store.sql(definition)
+    store.sql("INSERT INTO orders VALUES (7, 7)")
+    with pytest.raises(ConstraintError):
+        store.sql("INSERT INTO orders VALUES (8, 1)")
+
+
+def test_a_foreign_key_references_a_new_column(store):
+    store.sql('ALTER TABLE "Orders" ADD id int UNIQUE, ADD parent int REFERENCES "Orders" (id)')
+    store.sql('INSERT INTO "Orders" ("Id", id, parent) VALUES (3, 7, 7)')
+    with pytest.raises(ConstraintError):
+        store.sql('INSERT INTO "Orders" ("Id", id, parent) VALUES (4, 8, 1)')
+
+
+def test_a_column_replaces_a_dropped_one_in_another_case(store):
+    store.sql('ALTER TABLE "Orders" DROP "Total", ADD IF NOT EXISTS total text')
+    assert store.schemas()["Orders"].column_names == ("Id", "Date", "Größe", "total")
+
+
+def test_the_name_of_an_index_does_not_find_a_table(store):
+    store.sql("CREATE INDEX orders ON lines (n)")
+    with suppress(CrescandoError):  # Only ALTER INDEX renames an index.
+        store.sql('ALTER TABLE orders RENAME TO "Renamed"')
+    assert "Orders" in store.tables()
+
+
+def test_a_table_of_another_client_hides_one_in_another_case(store):
+    query, insert = "SELECT count(*) FROM orders WHERE id = ?", "INSERT INTO orders (id) VALUES (?)"
+    for key in range(3, 6):
+        store.sql(insert, [key])
+        assert store.sql(query, [key]).rows() == [(1,)]
+    with store.session("other") as other:
+        other.sql("CREATE TABLE orders (id int PRIMARY KEY)")
+        store.sql(insert, [6])
+        assert other.sql("TABLE orders").rows() == [(6,)]
+    assert store.sql(query, [3]).rows() == [(0,)]

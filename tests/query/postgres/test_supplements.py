@@ -151,3 +151,13 @@ def test_bad_input(store, query):
     with pytest.raises(PostgresError, match=message) as raised:
         store.sql(query)
     assert raised.value.sqlstate == sqlstate
+
+
+def test_a_unit_that_is_only_an_alias_causes_a_warning(store, caplog):
+    result = store.sql("SELECT INTERVAL '2' HOURS, INTERVAL '3' HOUR, INTERVAL '4 days' days")
+    assert [each.total_seconds() for each in result.rows()[0]] == [2, 3 * 3600, 4 * 86400]
+    (warning,) = result.warnings
+    assert "INTERVAL '2' is a number of seconds" in warning
+    store.sql("INSERT INTO t (id, d) SELECT 9, date '2024-01-01' + INTERVAL '1' WEEK WHERE false")
+    assert "WEEK is only an alias" in caplog.text
+    assert not store.sql("SELECT INTERVAL '2' AS hours").warnings
