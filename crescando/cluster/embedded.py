@@ -529,7 +529,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     seed: int | None = None,
     timeout_s: float = 30.0,
     atomic_statements: bool = True,
-    dialect: str = "crescando",
+    dialect: str = "postgres",
     reuse: bool | None = None,
     shared: bool = False,
     read_only: bool = False,

@@ -546,7 +546,7 @@ def connect(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = True,
-    dialect: str = "crescando",
+    dialect: str = "postgres",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster, or to the store that serves a data directory.
 
@@ -662,7 +662,7 @@ async def connect_async(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = True,
-    dialect: str = "crescando",
+    dialect: str = "postgres",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""
     opening = partial(
