@@ -251,7 +251,10 @@ class RowEvaluator(ColumnRows):
         value = compile_term(term, {ROW_NUMBER.id: 0}, parameters)((0,))
         if type(value) is Cause:
             raise read_failed(value.message, f", in {self._clause}")
-        return python_value(term.type, value)
+        try:
+            return python_value(term.type, value)
+        except OverflowError:  # The offset of a parameter can move it beyond the year 9999.
+            raise read_failed(Cause.DATETIME_OVERFLOW.message, f", in {self._clause}") from None
 
     def _value_of(self, column: Column) -> Value:
         # The wide decimals of a result are mostly sums, which rarely repeat and so need no dictionary.

@@ -81,10 +81,12 @@ class CallBinder(SourceCalls, ABC):
             _check_plain(node.copy(is_variadic=False))
             value = variadic.called(name, self.listed(node.expressions))
             return replace(value, name=name, is_name_weak=False)
-        if not node.expressions and (time := datetimes.later_clock(name, self.inputs)):
+        if not node.expressions and (
+            time := datetimes.later_clock(name, self.inputs, is_embedded=not self.system)
+        ):
             return replace(time, name=name)
-        if conditional := _conditional(node):
-            return replace(self._bound(conditional), name=name, is_name_weak=False)
+        if expression := _abbreviated(node):
+            return replace(self._bound(expression), name=name, is_name_weak=False)
         if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
             _check_plain(node)
             return sequences.bind_call(self, node)
@@ -387,8 +389,8 @@ class CallBinder(SourceCalls, ABC):
         return Node("bound", -1, node.value, this=offset.bare or offset.node)
 
 
-def _conditional(call: Node) -> Node | None:
-    """Return the expression for which a call of ``if`` or ``ifnull`` stands."""
+def _abbreviated(call: Node) -> Node | None:
+    """Return the expression for which a call such as ``ifnull`` or ``array_get`` stands."""
     match call.this, call.expressions:
         case "if", [test, chosen, other]:
             _check_plain(call)
@@ -396,6 +398,15 @@ def _conditional(call: Node) -> Node | None:
         case "ifnull", [_, _] as operands:
             _check_plain(call)
             return Node("function", call.start, BUILT_IN, this="coalesce", expressions=operands)
+        case "array_of", [_, *_] as items:
+            _check_plain(call)
+            return Node("array", call.start, expressions=items)
+        case "array_get", [array, index]:
+            _check_plain(call)
+            return Node("subscript", call.start, this=array, expressions=[index])
+        case "array_has", [array, item]:
+            _check_plain(call)
+            return Node("eq", call.start, this=item, expression=Node("any", this=Node("paren", this=array)))
     return None
 
 

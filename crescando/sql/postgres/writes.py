@@ -226,8 +226,9 @@ class WriteBinder(SelectBinder):
             self._require_distinct([[row[names.index(name)] for name in key] for row in rows])
         outer = self.scope
         self.scope = Scope(outer.parent)
-        for name in (alias, "excluded"):
-            self.scope.add(name, columns_of(schema))
+        stored = self.scope.add(alias, columns_of(schema))
+        self.scope.add("excluded", columns_of(schema))
+        self.scope.columns = list(stored)  # PostgreSQL rejects an unqualified column as ambiguous.
         clause.args.update(expressions=self._assignments(node, schema), where=self.clause(node.args["where"]))
         self.scope = outer
         return clause

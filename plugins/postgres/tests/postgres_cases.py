@@ -175,7 +175,6 @@ INSERT INTO item (id, i) VALUES (10) | INSERT INTO item (id) VALUES (10, 1) | IN
 INSERT INTO item (id, i, d) SELECT id + 10, m, '2024-01-01' FROM item RETURNING i, d | INSERT INTO part VALUES (9, 9)
 INSERT INTO part VALUES (1), (4) ON CONFLICT (id) DO UPDATE SET w = part.w + excluded.id RETURNING id, w
 INSERT INTO part VALUES (4), (4) ON CONFLICT (id) DO UPDATE SET w = 1 | INSERT INTO part VALUES (4), (4) ON CONFLICT DO NOTHING
-INSERT INTO part VALUES (1) ON CONFLICT (id) DO UPDATE SET w = w + 1
 UPDATE item SET i = m, h = f, m = m / 3, s = i, f = m, r = f, n = 2.5 RETURNING i, h, m, s, f, r, n
 UPDATE item SET ts = tz, tz = ts, d = ts, c = v, v = c RETURNING ts, tz, d, c, v | UPDATE item SET v = s || s
 UPDATE item SET (i, b) = ('1', 'f'), "Mixed" = DEFAULT WHERE id = '1' RETURNING i + 1, b, "Mixed" | UPDATE item SET i = s

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from crescando.catalog.originals import Mention
 from crescando.engine.functions import OVERLOADS
 from crescando.engine.functions.formatting import quote_ident
+from crescando.errors import PostgresError
 from crescando.sql.postgres.deparse.constants import constant, number, type_name
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.locales import source_domain
@@ -137,6 +138,10 @@ class ExpressionDeparser(ABC):
                 return Sql(self._case(node))
             case "function":
                 return Sql(self._special_call(node) or self._call(node))
+            case "placeholder":
+                message = f"there is no parameter ${node.value + 1}"
+                hint = "A definition cannot have parameters; write the value."
+                raise PostgresError("42P02", message, hint=hint, position=node.start + 1)
             case "named":
                 return Sql(f"{quote_ident(node.value)} => {self.expression(node.this)}")
             case "tuple":

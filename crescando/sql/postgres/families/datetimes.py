@@ -92,11 +92,12 @@ def clock_default(node: Node, kind: Type) -> Node | None:
     return function("now") if has_precision and (own != TIME or kind.base == TIME) else None
 
 
-def later_clock(name: str, inputs: Inputs) -> Value | None:
+def later_clock(name: str, inputs: Inputs, *, is_embedded: bool) -> Value | None:
     """Bind a function without arguments if it reads a later time than ``now()``."""
     if name in LATER_CLOCKS and DEFERRED.get() == "default":
         return Value(function(name), TIMESTAMPTZ)
-    if name != "statement_timestamp":
+    # The server has its own clock_timestamp(), which advances during a statement.
+    if name not in LATER_CLOCKS or (name == "clock_timestamp" and (inputs.is_stored or not is_embedded)):
         return None
     if inputs.is_stored:  # Other definitions can read only the time of the transaction.
         return _now(TIMESTAMPTZ)
