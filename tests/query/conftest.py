@@ -26,6 +26,6 @@ def fill(store):
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one storage", "three"])
 def store(request):
-    with crescando.open(dialect="postgres", storages=request.param, timeout_s=120) as opened:
+    with crescando.open(storages=request.param, timeout_s=120) as opened:
         fill(opened)
         yield opened
