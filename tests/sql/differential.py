@@ -180,17 +180,10 @@ def _is_identical(a, b):
     return type(a) is type(b) and a == b
 
 
-def _is_close(a, b):
-    """Compare across dialects: the default one has floats where PostgreSQL has numeric quotients."""
-    if not (_is_number(a) and _is_number(b)):
-        return _is_identical(a, b)
-    return math.isclose(a, b, rel_tol=1e-14) if float in (type(a), type(b)) else a == b
-
-
-def _agree(a, b, is_same):
+def _agree(a, b):
     if isinstance(a, Exception) or isinstance(b, Exception) or list(map(len, a)) != list(map(len, b)):
         return False
-    return all(all(map(is_same, x, y)) for x, y in zip(a, b, strict=True))
+    return all(all(map(_is_identical, x, y)) for x, y in zip(a, b, strict=True))
 
 
 @dataclass
@@ -200,7 +193,7 @@ class Report:
 
 
 def compare(paths, servers, seeds, log=lambda line: None):
-    """Run one statement per seed. The paths must agree exactly, and so must the servers."""
+    """Run one statement per seed. All targets must return the values and types of the first path."""
     report, loaded = Report(), None
     for seed in seeds:
         if seed // STATEMENTS_PER_LOAD != loaded:
@@ -212,20 +205,14 @@ def compare(paths, servers, seeds, log=lambda line: None):
         statement = generator.statement(seed)
         first = _outcome(paths[0], statement)
         report.counts.update(statements=1, writes=bool(statement.preview), with_rows=int(first != []))
-        referee = paths[0]
         for target in (*paths[1:], *(servers if statement.is_exact else ())):
             if isinstance(target, Duck) and not statement.preview and " OVER " in statement.sql:
                 continue  # The direct path was DuckDB already.
-            name, expected, other = referee.name, first, _outcome(target, statement)
-            is_other_dialect = isinstance(target, Server) and not isinstance(referee, Server)
-            if is_other_dialect:
-                referee, first = target, other
-                if not statement.is_portable:
-                    continue
+            other = _outcome(target, statement)
             report.counts[target.name] += 1
-            if not _agree(expected, other, _is_close if is_other_dialect else _is_identical):
+            if not _agree(first, other):
                 report.differences.append(
-                    f"seed {seed}: {statement.sql}\n  {name}: {expected!r}\n  {target.name}: {other!r}"
+                    f"seed {seed}: {statement.sql}\n  {paths[0].name}: {first!r}\n  {target.name}: {other!r}"
                 )
                 log(report.differences[-1])
                 break

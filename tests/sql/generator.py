@@ -1,8 +1,7 @@
 """Seeded tables and statements for the differential test, in SQL that PostgreSQL accepts unchanged.
 
-The statements stay clear of the differences in docs/reference/queries.md: every divisor is guarded, every
-sort key states the place of NULL, and quotients and means are only returned, or compared with exact numbers.
-Statements that compute further with them, or sum inexact floats, are marked as not portable.
+Every divisor is guarded, so that no statement fails. Those that sum inexact floats are marked, since their
+results depend on the plan.
 """
 
 import random
@@ -47,8 +46,6 @@ _VALUES = {
 @dataclass(frozen=True)
 class Statement:
     sql: str
-    is_portable: bool
-    """Whether PostgreSQL must return the result of the default dialect, whose quotients are floats."""
     is_exact: bool
     """Whether the result is independent of the order in which floats are summed."""
     preview: str = ""
@@ -88,7 +85,7 @@ class _Generator:
 
     def __init__(self, rng):
         self.rng = rng
-        self.is_portable = self.is_exact = True
+        self.is_exact = True
         self.n_subqueries = 0
         """How many more the statement may have."""
         self.may_correlate = True
@@ -283,7 +280,6 @@ class _Generator:
 
         def computed():
             function = self.one("avg", "max", "count")
-            self.is_portable &= function != "avg"
             query = f"(SELECT {function}({alias}.m) {source})"
             term = self.one(f"{query} * 0.1", f"{query} + {self.column(scope, 'm')}", f"{query} - 1")
             return f"{self.decimal(scope, 0)} {op} {term}"
@@ -316,7 +312,7 @@ class _Generator:
         elif self.rng.random() < 0.03:
             is_float = self.one(True, False)
             argument = self.column(scope, "x") if is_float else self.quotient(scope, 1)
-            self.is_portable, self.is_exact = False, self.is_exact and not is_float
+            self.is_exact &= not is_float
         elif not is_window and self.rng.random() < 0.1:
             argument = f"DISTINCT {argument}"
         elif function == "count":
@@ -468,4 +464,4 @@ class _Generator:
         kinds = [self.plain, self.grouped, self.windowed, self.nested, self.derived]
         made = self.rng.choices([*kinds, self.write, self.joined_write], [30, 22, 10, 14, 8, 11, 5])[0]()
         sql, preview = (made, "") if isinstance(made, str) else made
-        return Statement(sql, self.is_portable and self.is_exact, self.is_exact, preview)
+        return Statement(sql, self.is_exact, preview)

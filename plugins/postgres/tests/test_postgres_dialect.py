@@ -181,7 +181,6 @@ def test_generated_statements(ours, referee, monkeypatch):
 
     generate = generator.statement
     monkeypatch.setattr(generator, "statement", statement)
-    monkeypatch.setattr(differential, "_is_close", lambda theirs, own: _is_equal(own, theirs))
     targets = differential.Server("postgresql", referee), differential.Server("crescando", ours)
     n_statements = scaled(25, 1000)
     report = differential.compare(targets[:1], targets[1:], range(n_statements))
