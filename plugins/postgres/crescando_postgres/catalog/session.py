@@ -13,13 +13,13 @@ from crescando.errors import DeadlineError
 from crescando.schema import TableSchema
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
+from crescando.sql.postgres.reflection import Definitions
 from crescando.sql.routines import SystemSession
 from crescando.sql.search_path import SearchPath
 from crescando_postgres.access.guard import Guard
 from crescando_postgres.access.privileges import Rights
 from crescando_postgres.activity.tracking import LOGGED_LENGTH_MAX, MONITORING, Activity
 from crescando_postgres.advisory import AdvisoryLocks
-from crescando_postgres.catalog.definitions import Definitions
 from crescando_postgres.catalog.lookup import Lookup
 from crescando_postgres.catalog.relations import RELATIONS, Relation, Row
 from crescando_postgres.catalog.sizes import Sizes

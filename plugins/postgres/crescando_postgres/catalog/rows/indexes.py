@@ -8,11 +8,11 @@ from functools import partial
 from crescando.catalog.constraints import Index, Unique
 from crescando.errors import CrescandoError
 from crescando.sql.clock import Clock
+from crescando.sql.postgres.reflection import Definitions
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.search_path import SearchPath
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import OWNER_OID, SYSTEM_OID, TYPES, Type
-from crescando_postgres.catalog.definitions import Definitions
 from crescando_postgres.catalog.entries import Entry, index_of
 from crescando_postgres.catalog.introspection import expression_reference, index_definition
 from crescando_postgres.catalog.lookup import Lookup

@@ -19,8 +19,8 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.queries import sort_order
+from crescando.sql.postgres.reflection.store_dialect import translated_expression, translated_view
 from crescando.sql.postgres.types import type_of
-from crescando_postgres.catalog.definitions.store_dialect import translated_expression, translated_view
 
 _DESCENDING, _NULLS_FIRST = 1, 2
 

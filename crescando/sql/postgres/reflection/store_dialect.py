@@ -24,14 +24,14 @@ from crescando.sql.postgres.deparse import expression_template, query_template
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.reflection import equivalents
+from crescando.sql.postgres.reflection.equivalents import NoEquivalentError, Operand
 from crescando.sql.postgres.scope import BoundQuery, Stars, columns_of
 from crescando.sql.postgres.types import TEXT, UNKNOWN, type_of
 from crescando.sql.postgres.values import Value
 from crescando.sql.printer import quoted
 from crescando.sql.search_path import SearchPath
 from crescando.sql.tree import QUERIES, Node, identifier
-from crescando_postgres.catalog.definitions import equivalents
-from crescando_postgres.catalog.definitions.equivalents import NoEquivalentError, Operand
 
 UNTRANSLATED = "crescando_sql"
 
