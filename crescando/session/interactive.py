@@ -18,7 +18,6 @@ from crescando.common.arguments import former_arguments
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
-from crescando.query.dialects import NATIVE
 from crescando.session.executors import Executors
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import finish, finish_async
@@ -34,7 +33,7 @@ class SerializableTransaction:
     """
 
     def __init__(
-        self, dispatcher: TransactionDispatcher, find: Callable[[str], Table], dialect: str = NATIVE
+        self, dispatcher: TransactionDispatcher, find: Callable[[str], Table], dialect: str = "postgres"
     ) -> None:
         self._dispatcher, self._find, self._dialect = dispatcher, find, dialect
         self._executors = Executors(dispatcher)

@@ -136,7 +136,7 @@ class Session:
         timeout_s: float = TIMEOUT_S_DEFAULT,
         *,
         atomic_statements: bool = True,
-        dialect: str = NATIVE,
+        dialect: str = "postgres",
         read_only: bool = False,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
@@ -1304,7 +1304,7 @@ class Store[C](Session):
         serve: Callable[[str, Path | str | None], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         atomic_statements: bool = True,
-        dialect: str = NATIVE,
+        dialect: str = "postgres",
         read_only: bool = False,
     ) -> None:
         # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
