@@ -113,7 +113,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return self._page.block.types()
 
     def column(self, name: str) -> list[Any]:
-        """Return one column as Python values.
+        """Return one column as Python values. Without an exact match, the name can differ in case.
 
         Raises
         ------
@@ -121,7 +121,10 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             If the result has no such column.
         """
         if name not in self.names:
-            raise UnknownColumnError(name, "answer", self.names)
+            similar = [each for each in self.names if each.lower() == str(name).lower()]
+            if len(similar) != 1:
+                raise UnknownColumnError(name, "answer", self.names)
+            name = similar[0]
         return python_values(self._columns[self.names.index(name)])
 
     def rows(self) -> list[tuple[Any, ...]]:
