@@ -69,7 +69,7 @@ class Functions(SphinxDirective):
 
 
 class Overloads(SphinxDirective):
-    """Render some families as the functions and operators of PostgreSQL's dialect."""
+    """Render some families as the functions and operators of SQL."""
 
     required_arguments, final_argument_whitespace = 1, True
 

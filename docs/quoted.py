@@ -15,7 +15,6 @@ from crescando.protocol import pins
 from crescando.query.bind import expansion, translate
 from crescando.routing import loads
 from crescando.spec import ClientLimits, StorageLimits
-from crescando.sql import lexer
 from crescando.transactions import write_paths
 from crescando.transactions.buffer import enforcement
 
@@ -40,7 +39,6 @@ NUMBERS: dict[str, int] = {
     "view_uses": expansion.EXPANSIONS_MAX,
     "view_length": expansion.EXPANDED_LENGTH_MAX,
     # Statements.
-    "statement_length": lexer.LENGTH_MAX,
     "expression_length": parser.LENGTH_MAX,
     "expression_depth": expression.DEPTH_MAX,
     "expression_nodes": validate.NODES_MAX,

@@ -265,7 +265,7 @@ def register(*descriptors: Descriptor) -> None:
 
 def reference_table() -> str:
     """Return the manual's table of the types, in Markdown."""
-    rows = ["| Type | Also written | In PostgreSQL's dialect | Python |", "| --- | --- | --- | --- |"]
+    rows = ["| Type | Also written | In PostgreSQL | Python |", "| --- | --- | --- | --- |"]
     scalars = (each for each in TYPES.values() if each.element is None)
     for name, each in {"decimal(p,s)" if x.digits[0] else x.name: x for x in scalars}.items():
         spellings = ", ".join(f"`{x.upper()}`" for x in each.spellings.split() if x != name.partition("(")[0])
