@@ -265,9 +265,9 @@ class ExpressionParser(Cursor, ABC):
             return Node("operator", start, "!~" if is_negated else "~", this=left, expression=pattern)
         self.refuse("similar to", "between symmetric", "glob", "regexp")
         start, word = self.peek().start, self.expect("between", "in", "like", "ilike")
-        if word == "in" and self.is_postgres and self.peek().kind == "parameter":
+        if word == "in" and self.is_postgres and (array := self._array_for_list()):
             key, quantifier = ("neq", "all") if is_negated else ("eq", "any")
-            return Node(key, start, this=left, expression=Node(quantifier, this=self._value()))
+            return Node(key, start, this=left, expression=Node(quantifier, this=array))
         if word == "in":
             node = Node("in", start, this=left, **self._list())
         elif word == "between":
@@ -288,6 +288,12 @@ class ExpressionParser(Cursor, ABC):
                 self.at += 1
                 node.args["escape"] = self.expression(Level.LIKE)
         return Node("not", this=node) if is_negated else node
+
+    def _array_for_list(self) -> Node | None:
+        """Read a parameter or an empty list after IN, which PostgreSQL can express only as an array."""
+        if self.accept("( )"):
+            return Node("string", -1, "{}")
+        return self._value() if self.peek().kind == "parameter" else None
 
     def _list(self) -> dict[str, Any]:
         """Read what follows IN."""

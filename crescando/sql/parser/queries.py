@@ -357,9 +357,9 @@ class QueryParser(CallParser):
         if is_lateral:
             node = Node("lateral", start, this=node)
         self.table_alias(node)
-        if not self.is_postgres:
-            self.accept("not indexed")
-        elif node.key == "table" and node.this.key == "identifier" and self.accept("tablesample"):
+        self.accept("not indexed")
+        is_named = node.key == "table" and node.this.key == "identifier"
+        if self.is_postgres and is_named and self.accept("tablesample"):
             node.args["sample"] = Node("sample", -1, self.label(), this=self.enclosed(self.expression))
             self.refuse("repeatable", hint="filter by a hash of the key")
         self.refuse("tablesample", "pivot (", "unpivot (")

@@ -277,8 +277,9 @@ class ScalarBinder(ABC):
                 operand = self.expression(node.this)
                 if self.source and node.this.key != "number":
                     self.source.operator("-" if key == "neg" else "+", operand, written=node)
-                negative = _operator("-", operand) or operators.negated(operand)
-                return negative if key == "neg" else replace(operand, name="")
+                if key == "neg":
+                    return _operator("-", operand) or operators.negated(operand)
+                return operators.positive(operand)
             case "nullsafeeq" | "nullsafeneq":
                 a, b = self.listed((node.this, node.expression))
                 if self.source:

@@ -287,6 +287,13 @@ def _concatenated(a: Value, _symbol: str, b: Value) -> Value:
     return Value(binary(left.node, "||", converted(b, kind).node), kind)
 
 
+def positive(value: Value) -> Value:
+    """Bind a prefix plus, which as in SQLite also accepts a string."""
+    if value.type.category not in ("number", "string") and value.type.name != "interval":
+        raise PostgresError("42883", f"operator does not exist: + {value.type}")
+    return replace(value, name="")
+
+
 def negated(value: Value) -> Value:
     """Bind a prefix minus."""
     if value.type.category != "number":

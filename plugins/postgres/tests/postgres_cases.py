@@ -33,7 +33,7 @@ int8 '5' | text 'a' | 'a' || 1 | 1 || 'a' | 1 || interval '1 day' | 'a' || NULL 
 E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b */ c */ 1 | '?' | 'pg_class'
 '5' = 5 | 5 + '1' | '1' + '1' | 'a' = 1 | 'a'::text = 1 | 2 = true | 1.0 = '1' | 't' AND true | 1 AND true
 1 < 2 < 3 | NULL = NULL | NULL IS NULL | 1 ISNULL | 1 NOTNULL | 1 IS DISTINCT FROM NULL
-1 IN (1, NULL) | 2 NOT IN (1, NULL) | 1 IN ('1', 2.5) | 2 BETWEEN '1' AND 3 | (1, 2) < (1, 3) | 1 IN ()
+1 IN (1, NULL) | 2 NOT IN (1, NULL) | 1 IN ('1', 2.5) | 2 BETWEEN '1' AND 3 | (1, 2) < (1, 3)
 1 = ANY(ARRAY[1, 2]) | 3 <> ALL(ARRAY[1, 2]) | 1 < ANY(ARRAY[0, 2]) | 1 = ANY('{}') | 1 = ANY('{2,NULL}')
 'a,b' = ANY('{x,"a,b"}') | 1 = ANY('{1}'::int8[]) | 1 = ANY(ARRAY[]::int[]) | ROW(1, 'a') = ROW(1, 'a')
 'a_' LIKE 'a\_' | 'ab' LIKE 'a\_' | 'a\' LIKE 'a\' ESCAPE '' | 'a%' LIKE 'a!%' ESCAPE '!' | 'A' ILIKE 'a'

@@ -117,6 +117,8 @@ class ExpressionDeparser(ABC):
                 return Sql(str(node.value).lower())
             case "neg" if value and value.literal:
                 return Sql(number(value.literal.sign + value.literal.text))
+            case "plus" if value and value.type.category == "string":  # PostgreSQL lacks this operator.
+                return self._sql(node.this)
             case "neg" | "plus" | "prefix":
                 symbol = {"neg": "-", "plus": "+"}.get(key, node.value)
                 return Sql(f"{symbol} {self._operand(node.this)}", "prefix")
