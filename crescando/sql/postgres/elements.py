@@ -32,7 +32,8 @@ def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
         binder.is_check = True
         args["this"] = recorded(binder, node.this, stored(binder.condition(node.this, "CHECK")))
         binder.is_check = False
-    elif node.key == "foreign key" and node.table != table:  # The store would accept a missing table.
+    elif node.key == "foreign key" and node.table != table and binder.system:
+        # In an embedded session, a key may precede its table, as in scripts for SQLite.
         binder.schema_of(node.table, position_of(args["table"]))
 
 
