@@ -15,15 +15,10 @@ from crescando.cli import copying
 from crescando.common.paths import local_path
 from crescando.common.text import utf8_text
 from crescando.errors import SpecError
-from crescando.sql.dialects import CRESCANDO
-from crescando.sql.lexicon import OPAQUE
 from crescando.sql.scripts import is_complete, located_statements
 
 _DOT_LINE = re.compile(r"^[ \t]*([.\\][A-Za-z].*)", re.MULTILINE)
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
-# Strings, quoted names, line comments and ``.read`` lines, in which ``/*`` opens nothing; or ``/*`` itself.
-_OPAQUE = re.compile(rf"(?m){OPAQUE}|--[^\r\n]*|^[ \t]*\.read\s.*|/\*")
-_COMMENT_MARK = re.compile(r"/\*|\*/")
 
 
 def read_script(path: str) -> str:
@@ -70,25 +65,9 @@ def creates_table(command: str, seen: set[str]) -> bool:
     return False
 
 
-def _unnested(script: str) -> str:
-    """Replace the marks of inner comments with spaces. Block comments nest, as in standard SQL."""
-    parts, copied, at = [], 0, 0
-    while found := _OPAQUE.search(script, at):
-        at, depth = found.end(), int(found[0] == "/*")
-        while depth:
-            if (mark := _COMMENT_MARK.search(script, at)) is None:
-                at = len(script)
-                break
-            at, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
-            if depth:
-                parts.append(script[copied : mark.start()])
-                copied = at
-    return "  ".join([*parts, script[copied:]])
-
-
 def _sections(script: str) -> Iterator[tuple[str, str]]:
     """Yield each run of SQL with the dot command after it, which is empty for the last run."""
-    script, start = _unnested(script), 0
+    start = 0
     for found in _DOT_LINE.finditer(script):
         # Inside a statement, string or comment, a leading dot is SQL.
         if is_complete(f";{script[start : found.start()]}"):
@@ -122,7 +101,7 @@ def split_commands(script: str) -> Iterator[tuple[int, str]]:
 def _split_sql(script: str, line: int) -> Iterator[tuple[int, str]]:
     for sql, dot_command in _sections(script):
         end = 0
-        for statement, start in located_statements(sql, CRESCANDO):
+        for statement, start in located_statements(sql):
             line, end = line + sql.count("\n", end, start), start
             yield line, statement
         line += sql.count("\n", end)

@@ -6,10 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from crescando.sql.dialects import CRESCANDO, Dialect
 from crescando.sql.lexer import comment_end
+from crescando.sql.lexicon import BRACKETED, POSTGRES_LEXICON
 
 _BLANK = " \t\r\n"
+_OTHER_NAME = re.compile(rf"`[^`]*+`?|{BRACKETED}")
 _ROUTINE = re.compile(
     r"create\s++(?:(?:or\s++replace|temp|temporary|constraint|definer\s*+=\s*+\S++)\s++)*+"
     r"(?:trigger|procedure|function|rule)\b",
@@ -29,36 +30,38 @@ class ScriptStatement(NamedTuple):
     start: int
 
 
-def split_statements(script: str, dialect: Dialect = CRESCANDO) -> list[str]:
+def split_statements(script: str) -> list[str]:
     """Split a script at semicolons outside quotes, comments and routine bodies, omitting empty statements.
 
     A malformed token extends its statement to the end, so that parsing it reports the error.
     """
-    return [each.text for each in located_statements(script, dialect)]
+    return [each.text for each in located_statements(script)]
 
 
-def located_statements(script: str, dialect: Dialect) -> list[ScriptStatement]:
-    """Like `split_statements`, with the offsets."""
+def located_statements(script: str, *, is_strict: bool = False) -> list[ScriptStatement]:
+    """Like `split_statements`, with the offsets. Unless `is_strict`, backticks and brackets quote names."""
     if script[:1].isalpha() and ";" not in (only := script.rstrip(_BLANK).removesuffix(";")):
         return [ScriptStatement(only.rstrip(_BLANK), 0)]
-    return [ScriptStatement(text, start) for text, start, _ in _parts(script, dialect) if text]
+    return [ScriptStatement(text, start) for text, start, _ in _parts(script, is_strict) if text]
 
 
 def is_complete(script: str) -> bool:
     """Return whether a script ends with a semicolon outside quotes and comments."""
-    ends = [is_ended for _, _, is_ended in _parts(script, CRESCANDO)]
+    ends = [is_ended for _, _, is_ended in _parts(script, False)]
     return bool(ends) and ends[-1]
 
 
-def _parts(script: str, dialect: Dialect) -> Iterator[tuple[str, int, bool]]:
+def _parts(script: str, is_strict: bool) -> Iterator[tuple[str, int, bool]]:
     """Yield each statement without the comments around it, its offset, and whether a semicolon ends it."""
     start, stop, at, is_routine, depth = None, 0, 0, False, 0
-    while at < len(script) and (found := dialect.lexicon.part.match(script, at)):
+    while at < len(script) and (found := POSTGRES_LEXICON.part.match(script, at)):
         kind, at = str(found.lastgroup), found.end()
         if kind == "comment":
             if (at := comment_end(script, at)) >= 0:
                 continue
             at = len(script)
+        elif kind == "opaque" and not is_strict and (name := _OTHER_NAME.match(script, found.start(kind))):
+            at = name.end()
         if found[kind] == ";" and depth <= 0:
             yield "" if start is None else script[start:stop].rstrip(_BLANK), start or 0, True
             start, is_routine, depth = None, False, 0

@@ -88,7 +88,7 @@ def test_scripts():
 def test_rules_that_the_dialects_share(dialect):
     rule = "CREATE RULE r AS ON DELETE TO t DO (SELECT ');'; SELECT $$)$$)"
     script = f"/* SELECT 1 */ SELECT 1;\n{rule}; -- end"
-    assert located_statements(script, dialect) == [("SELECT 1", 15), (rule, 25)]
+    assert located_statements(script) == [("SELECT 1", 15), (rule, 25)]
     strings = r"'a''b' E'\ud83d\ude00\x41\101''\'' $x$'$x$"
     assert [each.value for each in scan(strings, dialect)] == ["a'b", "\U0001f600AA''", "'"]
 

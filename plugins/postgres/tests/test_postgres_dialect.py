@@ -33,7 +33,7 @@ psycopg = pytest.importorskip("psycopg")
 def _connect(conninfo):
     connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
     connection.execute("SET TIME ZONE 'UTC'")
-    for statement in split_statements(cases.SETUP, POSTGRES):
+    for statement in split_statements(cases.SETUP):
         connection.execute(statement)
     return connection
 
@@ -220,7 +220,7 @@ def test_definitions(ours):
         TRUNCATE copy1;
         INSERT INTO copy1 VALUES (1)
     """
-    for statement in split_statements(script, POSTGRES):
+    for statement in split_statements(script):
         ours.execute(statement)
     assert _outcome(ours, "TABLE copy1") == ([("a", 23), ("b", 1700)], [(1, Decimal("2.50"))])
 
@@ -370,7 +370,7 @@ def test_a_translation_cannot_explode(ours, expression):
 
 def test_lexer():
     parts = ["SELECT ';', \";\", E'\\';', $a$;$$;$a$", "SELECT a$b$ /* ; /* ; */ ; */ -- ;\n+ 1", "SELECT ';"]
-    assert split_statements("; ;".join(parts) + "x", POSTGRES) == [*parts[:2], parts[2] + "x"]
+    assert split_statements("; ;".join(parts) + "x") == [*parts[:2], parts[2] + "x"]
     assert [each.value for each in scan("Éa.\"B\"\"\"<=-1::X 'a'\n'b'", POSTGRES)] == [
         *("Éa", ".", 'B"', "<=", "-", "1", "::", "x", "ab")
     ]
@@ -383,7 +383,7 @@ def test_chinook(fresh_server):
         pytest.skip("set CRESCANDO_SCHEMAS")
     script = gzip.decompress(path.read_bytes()).decode("utf-8-sig").partition("\\c chinook;")[2]
     with psycopg.connect(fresh_server.conninfo, autocommit=True) as connection:
-        for statement in split_statements(script, POSTGRES):
+        for statement in split_statements(script):
             connection.execute(statement)
         assert connection.execute("SELECT count(*), sum(total) FROM invoice").fetchone() == (
             412,

@@ -125,7 +125,7 @@ def _error_of(action, *arguments):
 def test_the_check_agrees_with_the_translator_on_mutated_statements(ours, server):  # noqa: F811
     """The check accepts what can run, and finds the syntax errors that the tables would reveal."""
     rng, schemas, translator = random.Random(44), server.store.schemas(), PostgresTranslator()
-    originals, n_malformed = [*cases.EQUAL, *split_statements(cases.SETUP, POSTGRES)], 0
+    originals, n_malformed = [*cases.EQUAL, *split_statements(cases.SETUP)], 0
     for text in originals[:: scaled(3, 1)]:
         found = list(scan(text, POSTGRES)) if not _error_of(lambda x: list(scan(x, POSTGRES)), text) else []
         variants = [text]

@@ -25,7 +25,6 @@ from msgspec.structs import replace
 import crescando
 from crescando import Answer
 from crescando.memory.pool import POOL, bytes_of
-from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import ScriptStatement, located_statements
@@ -847,4 +846,4 @@ def _styles(settings: Settings) -> Styles:
 
 
 def _split(text: str) -> list[ScriptStatement]:
-    return located_statements(text, POSTGRES)
+    return located_statements(text, is_strict=True)
