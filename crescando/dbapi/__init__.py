@@ -1,8 +1,8 @@
 """A PEP 249 driver and a SQLAlchemy dialect.
 
 The entry point is `connect`, in ``connection``. ``stores`` shares stores between connections. Only SQLAlchemy
-loads ``dialect``, with its ``compiler``, ``intervals``, ``ddl``, ``column_types``, ``reflection`` and
-``sequences``. ``migrations`` supports Alembic.
+loads ``dialect``, with its ``compiler``, ``legacy_columns``, ``ddl``, ``column_types``, ``catalog``,
+``reflection`` and ``sequences``. ``migrations`` supports Alembic.
 """
 
 from crescando.dbapi.connection import Connection, Cursor, connect

@@ -11,15 +11,13 @@ from typing import Any, cast
 from msgspec.structs import replace
 from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
-from sqlalchemy.sql.compiler import GenericTypeCompiler
+from sqlalchemy.dialects.postgresql.base import PGTypeCompiler
 
 from crescando.common.dates import dt
+from crescando.datatypes.array_literals import join_array
 from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.constant import normalise, to_stored
-from crescando.sql.dialects import CRESCANDO
-from crescando.sql.parser.cursor import Cursor
-from crescando.sql.type_names import read_type, type_name
+from crescando.sql.type_names import type_name
 
 
 class TINYINT(types.Integer):
@@ -35,39 +33,32 @@ class VARDECIMAL(types.Numeric[Decimal]):
 
 
 class NativeTime(types.Time):
-    """The store's ``time``. SQLAlchemy's own ``Time`` is a string, as existing tables require."""
-
-    __visit_name__ = "native_time"
+    """The same as ``Time``. Existing models and revisions use this name."""
 
 
-class TypeCompiler(GenericTypeCompiler):
-    """Renders the types whose standard SQL name is unsupported or has another meaning in crescando."""
-
-    def visit_datetime(self, type_: Any, **kw: Any) -> str:
-        return "TIMESTAMPTZ" if type_.timezone else "TIMESTAMP_NTZ"
-
-    def visit_float(self, type_: Any, **kw: Any) -> str:
-        return "REAL" if (type_.precision or 53) <= 24 else "DOUBLE"
-
-    def visit_time(self, type_: Any, **kw: Any) -> str:
-        return "TEXT"
+class TypeCompiler(PGTypeCompiler):
+    """Adds the store's own types, and spells each type one way, since Alembic compares the spellings."""
 
     def visit_TINYINT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
-        return str(type_.__visit_name__)
+        return "TINYINT"
 
-    def visit_native_time(self, type_: Any, **kw: Any) -> str:
-        return "TIME"
+    def visit_VARDECIMAL(self, type_: Any, **kw: Any) -> str:  # noqa: N802
+        return "NUMERIC"
+
+    def visit_FLOAT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
+        return "REAL" if (type_.precision or 53) <= 24 else "DOUBLE PRECISION"
+
+    def visit_uuid(self, type_: Any, **kw: Any) -> str:
+        # A new foreign key must be able to refer to the ``Uuid`` key of an existing table.
+        return "CHAR(32)"
 
     def visit_ARRAY(self, type_: Any, **kw: Any) -> str:  # noqa: N802
         if (type_.dimensions or 1) > 1:
             raise exc.CompileError("an array has only one dimension in crescando; omit dimensions")
-        return f"{self.process(type_.item_type, **kw)}[]"
+        return str(super().visit_ARRAY(type_, **kw))
 
-    visit_VARDECIMAL = visit_INTERVAL = visit_INET = visit_CIDR = visit_TINYINT  # noqa: N815
-    visit_JSONB = visit_BYTEA = visit_TINYINT  # noqa: N815
-    visit_DATETIME = visit_TIMESTAMP = visit_datetime  # noqa: N815
-    visit_FLOAT = visit_float  # noqa: N815
-    visit_TIME = visit_JSON = visit_time  # noqa: N815
+    visit_DATETIME = PGTypeCompiler.visit_TIMESTAMP  # noqa: N815
+    visit_DOUBLE = PGTypeCompiler.visit_DOUBLE_PRECISION  # noqa: N815
 
 
 def _unless_null(convert: Callable[[Any], Any]) -> Any:
@@ -76,7 +67,7 @@ def _unless_null(convert: Callable[[Any], Any]) -> Any:
 
 class _Time(types.Time):
     def bind_processor(self, dialect: Any) -> Any:
-        # With a fixed width, the strings sort as the times do.
+        # A string also suits the text columns of releases up to 0.8.0, where a fixed width keeps the order.
         return _unless_null(lambda value: dt.time.isoformat(value, "microseconds"))
 
     def literal_processor(self, dialect: Any) -> Any:
@@ -93,26 +84,26 @@ class _Date(types.Date):
 
 class _Binary(types.LargeBinary):
     def literal_processor(self, dialect: Any) -> Any:
-        return lambda value: f"x'{value.hex()}'"
+        return lambda value: f"CAST('\\x{value.hex()}' AS BYTEA)"
 
 
 class _Numeric(types.Numeric[Any]):
     def result_processor(self, dialect: Any, coltype: object) -> Any:
-        # Quotients are floats in the store, but decimals in SQLAlchemy.
+        # An expression with a float operand is a float in SQL, but can be a decimal in SQLAlchemy.
         return _unless_null((lambda value: Decimal(str(value))) if self.asdecimal else float)
 
 
 class _Interval(postgresql.INTERVAL):
+    @classmethod
+    def adapt_emulated_to_native(cls, interval: Any, **kw: Any) -> Any:  # type: ignore[override]
+        return cls(precision=interval.second_precision)
+
     def literal_processor(self, dialect: Any) -> Any:
         return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
 
-
-class _GenericInterval(types.Interval):
-    cache_ok = True
-
     def result_processor(self, dialect: Any, coltype: object) -> Any:
-        # SQL strings and arrays return the store's own intervals unconverted.
-        return lambda value: value - self.epoch if isinstance(value, dt.datetime) else value
+        # SQL strings and arrays return the timestamps of `legacy_columns` unconverted.
+        return lambda value: value - types.Interval.epoch if isinstance(value, dt.datetime) else value
 
 
 class _JsonPath(types.JSON.JSONPathType):
@@ -120,26 +111,17 @@ class _JsonPath(types.JSON.JSONPathType):
         return lambda path: list(map(str, path))
 
     def literal_processor(self, dialect: Any) -> Any:
-        render = _Array(types.TEXT).literal_processor(dialect)
-        return lambda path: render(list(map(str, path)))
-
-
-class _Array(postgresql.ARRAY[Any]):
-    def literal_processor(self, dialect: Any) -> Any:
-        name = dialect.type_compiler_instance.process(self)
-        kind, bind = read_type(Cursor.of(name, CRESCANDO)), self.bind_processor(dialect) or list
-        quote, own = types.String().literal_processor(dialect), cast(Any, kind.descriptor)
-        return lambda value: f"CAST({quote(own.format(to_stored(normalise(bind(value)), kind)))} AS {name})"
+        render = types.String().literal_processor(dialect)
+        return lambda path: render(join_array(list(map(str, path))))
 
 
 IMPLEMENTATIONS: dict[Any, Any] = {
     types.Date: _Date,
     types.Time: _Time,
-    NativeTime: NativeTime,
     postgresql.INTERVAL: _Interval,
-    types.Interval: _GenericInterval,
+    types.Interval: _Interval,
     types.JSON.JSONPathType: _JsonPath,
-    types.ARRAY: _Array,
+    types.ARRAY: postgresql.ARRAY,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,
     types.Float: types.Float,  # A subclass of Numeric before SQLAlchemy 2.1.
@@ -153,7 +135,14 @@ _STRINGS: dict[str, type[types.String]] = {
     "clob": types.CLOB,
 }
 
-OWN_TYPES = {"TINYINT": TINYINT, "VARDECIMAL": VARDECIMAL, "TIME": NativeTime}
+_NORMALISED: dict[str, type[types.TypeEngine[Any]]] = {
+    "uuid": types.UUID,
+    "json": types.JSON,
+    "jsonb": postgresql.JSONB,
+}
+"""A column of these types that is not normalised can hold any string, and is reflected as ``TEXT``."""
+
+OWN_TYPES = {"TINYINT": TINYINT, "VARDECIMAL": VARDECIMAL}
 """The types that SQLAlchemy lacks, by their name in SQL."""
 
 
@@ -167,6 +156,8 @@ def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
         return postgresql.ARRAY(reflected(replace(column, type=element, declared=declared)))
     if column.enum:
         return types.Enum(*column.enum.labels, name=column.enum.name)
+    if column.is_normalised and column.declared in _NORMALISED:
+        return _NORMALISED[column.declared]()
     if kind is DataType.STRING:
         name, length = column.string_type
         return _STRINGS.get(column.declared.partition("(")[0], _STRINGS.get(name, types.TEXT))(length or None)

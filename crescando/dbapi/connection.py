@@ -6,7 +6,7 @@ import os
 import weakref
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice, pairwise
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, cast
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
@@ -18,13 +18,14 @@ from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.engine import paging
 from crescando.expressions.binder.template import Params
-from crescando.query.dialects import NATIVE, checked_dialect
+from crescando.query import dialects
 from crescando.query.executor import UnbatchableError
+from crescando.query.postgres.executor import PostgresExecutor, command_of
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
-from crescando.sql.dialects import CRESCANDO, POSTGRES
+from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.parser.control import Control, parse_control
+from crescando.sql.parser.control import Control
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 
@@ -34,7 +35,6 @@ def connect(
     autocommit: bool = False,
     timeout_s: float | None = None,
     atomic_statements: bool | None = None,
-    dialect: str | None = None,
     **options: Any,
 ) -> Connection:
     """Open a connection.
@@ -52,9 +52,6 @@ def connect(
     atomic_statements : bool, optional
         With False and `autocommit`, a statement skips the rows on which it fails, and writes the others. It
         applies to this connection only, and defaults to the setting of a store that is passed in, or True.
-    dialect : {"crescando", "postgres"}, optional
-        The SQL dialect. It applies to this connection only, and defaults to that of a store that is passed
-        in, otherwise to ``"crescando"``. PostgreSQL's takes ``?`` or ``$1``, but not ``:name``.
     **options
         Arguments of `crescando.open`, or of `crescando.connect` for a URL.
     """
@@ -63,17 +60,14 @@ def connect(
         checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
         if atomic_statements is not None:
             checked_atomic(atomic_statements)
-        checked_dialect(dialect, NATIVE)
         if not isinstance(database, Session):
             shared = stores.find(database, options)
-            return Connection(
-                shared.acquire(options), shared, autocommit, timeout_s, atomic_statements, dialect
-            )
+            return Connection(shared.acquire(options), shared, autocommit, timeout_s, atomic_statements)
     if options:
         raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
     if database.is_closed:
         raise InterfaceError("the store is closed; open a new one")
-    return Connection(database, None, autocommit, timeout_s, atomic_statements, dialect)
+    return Connection(database, None, autocommit, timeout_s, atomic_statements)
 
 
 class Connection:
@@ -87,8 +81,6 @@ class Connection:
         The underlying store. Calls on it are not part of the connection's transaction.
     timeout_s : float or None
         The timeout that was passed to `connect`.
-    dialect : str
-        The dialect of its SQL statements.
     """
 
     Warning = errors.Warning
@@ -109,14 +101,12 @@ class Connection:
         autocommit: bool,
         timeout_s: float | None,
         atomic_statements: bool | None = None,
-        dialect: str | None = None,
     ) -> None:
         self.store = store
-        self.dialect = dialect or store.dialect
         self.timeout_s = timeout_s
         self._session = store
         if atomic_statements is not None and atomic_statements != store.atomic_statements:
-            self._session = store.subsession(atomic_statements=atomic_statements, dialect=self.dialect)
+            self._session = store.subsession(atomic_statements=atomic_statements)
         self._shared = shared
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
@@ -248,7 +238,7 @@ class Connection:
 
     def _run(self, sql: str, parameters: Params) -> Any:
         # Transaction control must not reach the session, where it would affect other connections.
-        if (control := self._control(sql)) is None:
+        if (control := _control(sql)) is None:
             return self._execute(sql, parameters)
         if control.verb == "commit":
             return self.commit()
@@ -268,28 +258,19 @@ class Connection:
             timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
         )
 
-    def _control(self, sql: str) -> Control | None:
-        """Return a parsed statement if it controls a transaction."""
-        if self.dialect == NATIVE:
-            return parse_control(sql)
-        from crescando.query.postgres.executor import command_of
-
-        command = command_of(sql)
-        return command if isinstance(command, Control) else None
-
     def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
-        executor = (target or self._target())._executors.of(self.dialect)
+        executor = executor_of(target or self._target())
         return executor.run(sql, parameters, self.timeout_s, may_stream=True)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        if self._control(sql):
+        if _control(sql):
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
         target = self._target()
         try:
-            return int(target._executors.of(self.dialect).run_many(sql, sets, self.timeout_s))
+            return int(executor_of(target).run_many(sql, sets, self.timeout_s))
         except UnbatchableError:
-            if not _is_write(sql, self.dialect):
+            if not _is_write(sql):
                 raise
 
         def run_each(transaction: Any) -> list[Any]:
@@ -303,11 +284,27 @@ class Connection:
         """Return the transaction for the next statement, or the session if it commits by itself."""
         if self._transaction is None and not self._autocommit:
             self._begin(self._mode)
+        return self._scope
+
+    @property
+    def _scope(self) -> Any:
+        """The open transaction, or else the session."""
         return self._session if self._transaction is None else self._transaction
 
 
-def _is_write(sql: str, dialect: str) -> bool:
-    tokens = scan(sql, CRESCANDO if dialect == NATIVE else POSTGRES)
+def executor_of(scope: Any) -> PostgresExecutor:
+    """Return the executor of a session or a transaction."""
+    return cast("PostgresExecutor", scope._executors.of(dialects.POSTGRES))
+
+
+def _control(sql: str) -> Control | None:
+    """Return a parsed statement if it controls a transaction."""
+    command = command_of(sql)
+    return command if isinstance(command, Control) else None
+
+
+def _is_write(sql: str) -> bool:
+    tokens = scan(sql, POSTGRES)
     words = [each.text.lower() if each.kind == "word" else "" for each in tokens]
     heads = words if words[:1] == ["with"] else words[:1]
     # MERGE and REPLACE can also be names.

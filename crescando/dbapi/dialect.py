@@ -5,22 +5,23 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from datetime import timedelta
 from importlib import import_module
 from numbers import Integral
 from typing import Any
 
 from sqlalchemy import URL, CheckConstraint, Engine, ForeignKeyConstraint, Index, UniqueConstraint, event, exc
+from sqlalchemy.dialects.postgresql.base import PGIdentifierPreparer
 from sqlalchemy.engine import default
 from sqlalchemy.engine.interfaces import ExecuteStyle
 from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from sqlalchemy.util import asbool
 
 from crescando import __version__, dbapi
-from crescando.datatypes import BY_CLASS
 from crescando.dbapi import column_types, compiler, ddl, reflection, sequences, stores
+from crescando.dbapi.catalog import Catalog
 from crescando.dbapi.errors import translated
-from crescando.dbapi.interval_columns import ModelColumn
+from crescando.dbapi.legacy_columns import ModelColumn, is_legacy
+from crescando.sql.lexer import NAME_BYTES_MAX
 
 _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
@@ -49,13 +50,10 @@ class _ExecutionContext(default.DefaultExecutionContext):
     def _init_compiled(  # type: ignore[override]
         cls, dialect: Any, connection: Any, pooled: Any, options: Any, compiled: Any, *args: Any, **kw: Any
     ) -> Any:
-        if isinstance(compiled, compiler.StatementCompiler) and compiled.interval_columns:
-            driver = reflection.driver_of(connection)
+        if isinstance(compiled, compiler.StatementCompiler) and compiled.candidates:
             with translated():
-                native = frozenset(
-                    x for x in compiled.interval_columns if _holds_intervals(driver, options, x)
-                )
-            compiled = compiled.variant(native)
+                legacy = _legacy_among(compiled.candidates, reflection.driver_of(connection), options)
+            compiled = compiled.variant(legacy)
         return super()._init_compiled(dialect, connection, pooled, options, compiled, *args, **kw)
 
     def create_cursor(self) -> Any:
@@ -101,17 +99,18 @@ def _translated_schema(schema: str | None, options: Any) -> str | None:
     return renamed.get(schema, schema)
 
 
-def _holds_intervals(driver: dbapi.Connection, options: Any, column: ModelColumn) -> bool:
-    """Return whether a column, or its elements, have the store's interval type."""
-    names = _translated_schema(column.schema, options), column.table
-    table = reflection.find_table(driver.store.schemas(), *names)
-    if table is None or reflection.stored_name(column.name, table.column_names) not in table.column_names:
-        table = reflection.find_table(reflection.current_catalog(driver), *names)
-    if table is None:
-        return False
-    name = reflection.stored_name(column.name, table.column_names)
-    kinds = (each.type for each in table.columns if each.name == name)
-    return any(BY_CLASS[timedelta] in (each, each.descriptor.element) for each in kinds)
+def _legacy_among(
+    columns: set[ModelColumn], driver: dbapi.Connection, options: Any
+) -> frozenset[ModelColumn]:
+    """Return the columns that need conversion."""
+
+    def look_up(catalog: Catalog) -> dict[ModelColumn, Any]:
+        return {x: catalog.column(_translated_schema(x.schema, options), x.table, x.name) for x in columns}
+
+    stored = look_up(Catalog.cached(driver))
+    if not all(stored.values()):
+        stored = look_up(Catalog.fetch(driver))
+    return frozenset(name for name, column in stored.items() if column and is_legacy(column))
 
 
 class CrescandoDialect(reflection.ReflectingDialect):
@@ -119,12 +118,12 @@ class CrescandoDialect(reflection.ReflectingDialect):
 
     name: Any = _Name()
     driver = "dbapi"
-    # With ?, the store cannot see that an expression with a parameter recurs in GROUP BY or ORDER BY.
+    # A ? could also be an operator of jsonb.
     default_paramstyle = "numeric_dollar"
 
     statement_compiler = compiler.StatementCompiler
     ddl_compiler = ddl.SchemaCompiler
-    preparer = compiler.Preparer
+    preparer = PGIdentifierPreparer
     type_compiler_cls = column_types.TypeCompiler
     colspecs = column_types.IMPLEMENTATIONS
     execution_ctx_cls = _ExecutionContext
@@ -135,6 +134,7 @@ class CrescandoDialect(reflection.ReflectingDialect):
         for kind in (CheckConstraint, ForeignKeyConstraint, Index, UniqueConstraint)
     )
 
+    max_identifier_length = NAME_BYTES_MAX
     supports_statement_cache = True
     supports_alter = False
     supports_identity_columns = True
@@ -147,8 +147,13 @@ class CrescandoDialect(reflection.ReflectingDialect):
     postfetch_lastrowid = False
     insert_null_pk_still_autoincrements = True
     insert_returning = update_returning = delete_returning = True
+    update_returning_multifrom = delete_returning_multifrom = True
     use_insertmanyvalues = True
     insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
+
+    # SQLAlchemy's PostgreSQL compiler reads these.
+    _backslash_escapes = False
+    _supports_jsonb_subscripting = False
 
     def __init__(self, json_serializer: Any = None, json_deserializer: Any = None, **kw: Any) -> None:
         # SQLAlchemy would otherwise prefer the driver's style to the dialect's default.
@@ -205,15 +210,10 @@ class CrescandoDialect(reflection.ReflectingDialect):
                 ) from None
         if "autocommit" in options:
             raise exc.ArgumentError("autocommit is not a URL option; pass isolation_level='AUTOCOMMIT'")
-        if options.get("dialect", "crescando") != "crescando":
-            raise exc.ArgumentError(
-                "SQLAlchemy compiles statements for the store's own dialect; omit the URL option dialect"
-            )
         database = f"crescando://{','.join(hosts)}" if hosts else url.database or stores.MEMORY
         return [], {**options, "database": self._memory if database == stores.MEMORY else database}
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
-        cparams = {**cparams, "dialect": "crescando"}  # A store that is passed in may have another.
         # An extra connection keeps the store open while the pool is empty or replaces its connections.
         if all(keeper.closed for keeper in self._keepers):
             self._keepers.append(dbapi.connect(*cargs, **cparams))

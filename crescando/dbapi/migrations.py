@@ -9,47 +9,30 @@ from typing import Any
 from alembic.autogenerate import render
 from alembic.ddl import base
 from alembic.ddl.impl import ComparisonResult, DefaultImpl
-from sqlalchemy import Identity, TextClause, exc, schema
+from sqlalchemy import Identity, exc, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.type_api import to_instance
 
 from crescando.dbapi import column_types
-from crescando.dbapi.errors import translated
-from crescando.sql.lexer import Scanner
+
+_LIMITED_STRING = re.compile(r"N?(?:VAR)?CHAR\b")
+_CAST = re.compile(r"::(?:double precision|character varying|\w+)(?: with(?:out)? time zone)?(?:\[\])?")
+"""Reflection spells out the implicit casts of an expression."""
 
 
 class CrescandoImpl(DefaultImpl):
-    """Runs migrations, committing the open transaction around each DDL statement.
-
-    DDL is not transactional, and a transaction cannot write a table and then alter it.
-    """
+    """Runs migrations, and compares models with tables."""
 
     __dialect__ = "crescando"
-    transactional_ddl = False
+    transactional_ddl = True
     type_synonyms = (
         *DefaultImpl.type_synonyms,
-        {"TEXT", "CLOB", "UUID", "JSONB"},
+        {"VARCHAR", "NVARCHAR"},
+        {"CHAR", "NCHAR"},
+        {"TEXT", "CLOB"},
         {"BLOB", "BINARY", "VARBINARY", "BYTEA"},
     )
-
-    def _exec(self, construct: Any, *args: Any, **kw: Any) -> Any:
-        if self.as_sql:
-            return super()._exec(construct, *args, **kw)
-        is_ddl = _is_ddl(construct)
-        if is_ddl:
-            self._commit()
-        result = super()._exec(construct, *args, **kw)
-        # A later failure must not roll back the version number of a revision whose DDL remains.
-        table = getattr(getattr(construct, "table", None), "name", None)
-        if is_ddl or table == self.context_opts.get("version_table", "alembic_version"):
-            self._commit()
-        return result
-
-    def _commit(self) -> None:
-        # SQLAlchemy's transaction stays open, because env.py owns it.
-        assert self.connection is not None
-        self.connection.exec_driver_sql("COMMIT")
 
     def alter_column(self, table_name: str, column_name: str, **kw: Any) -> None:
         # Autogenerate passes these for every key column, and only MySQL uses them.
@@ -73,6 +56,17 @@ class CrescandoImpl(DefaultImpl):
         return next((Identity() for each in columns if each["name"] == column and "identity" in each), None)
 
     # Autogenerate.
+    def compare_type(self, inspector_column: Any, metadata_column: Any) -> bool:
+        # Releases up to 0.8.0 created other columns for these types, on which the models still work.
+        stored, declared = inspector_column.type, metadata_column.type._unwrapped_dialect_impl(self.dialect)
+        if isinstance(stored, types.ARRAY) and isinstance(declared, types.ARRAY):
+            stored, declared = stored.item_type, declared.item_type._unwrapped_dialect_impl(self.dialect)
+        if isinstance(stored, types.TEXT) and isinstance(declared, types.Time | types.JSON | types.Uuid):
+            return False
+        if isinstance(stored, types.TIMESTAMP) and isinstance(declared, postgresql.INTERVAL):
+            return False
+        return super().compare_type(inspector_column, metadata_column)
+
     def compare_server_default(
         self,
         inspector_column: Any,
@@ -111,16 +105,16 @@ class CrescandoImpl(DefaultImpl):
         )
 
     def _signature(self, index: Any) -> tuple[bool, list[str]]:
-        keys = (self.render_ddl_sql_expr(each).lower() for each in index.expressions)
+        keys = (_CAST.sub("", self.render_ddl_sql_expr(each).lower()) for each in index.expressions)
         # A unique index is a constraint, which records no sort order.
-        ignored = r'"| (asc|desc|nulls first|nulls last)\b' if index.unique else r' asc\b|[\s"()]'
+        ignored = r' (asc|desc|nulls first|nulls last)\b|[\s"()]' if index.unique else r' asc\b|[\s"()]'
         return bool(index.unique), [re.sub(ignored, "", each) for each in keys]
 
     def render_type(self, type_obj: Any, autogen_context: Any) -> Any:
         if isinstance(type_obj, postgresql.ARRAY):  # Alembic would omit the module of the element type.
             autogen_context.imports.add("from sqlalchemy.dialects import postgresql")
             return f"postgresql.ARRAY({render._repr_type(type_obj.item_type, autogen_context)})"
-        if type(type_obj) not in column_types.OWN_TYPES.values():
+        if type(type_obj) not in (column_types.NativeTime, *column_types.OWN_TYPES.values()):
             return False
         autogen_context.imports.add(f"from {column_types.__name__} import {type(type_obj).__name__}")
         return repr(type_obj)
@@ -139,8 +133,17 @@ def _alter_column(element: Any, compiler: Any) -> str:
 
 @compiles(_ColumnType, "crescando")
 def _visit_type(element: _ColumnType, compiler: Any, **kw: Any) -> str:
-    using = f" USING {element.using}" if element.using else ""
-    return f"{_alter_column(element, compiler)} TYPE {base.format_type(compiler, element.kind)}{using}"
+    kind, using = base.format_type(compiler, element.kind), element.using
+    # Without USING, few types convert. A string needs none, and its cast would truncate long values.
+    if not using and not _LIMITED_STRING.match(kind):
+        using = f"CAST({base.format_column_name(compiler, element.column_name)} AS {kind})"
+    return f"{_alter_column(element, compiler)} TYPE {kind}" + (f" USING {using}" if using else "")
+
+
+@compiles(base.RenameTable, "crescando")
+def _visit_rename(element: Any, compiler: Any, **kw: Any) -> str:
+    table = base.alter_table(compiler, element.table_name, element.schema)
+    return f"{table} RENAME TO {base.format_table_name(compiler, element.new_table_name, None)}"
 
 
 @compiles(base.IdentityColumnDefault, "crescando")
@@ -160,10 +163,3 @@ def _options(identity: Any) -> tuple[bool, int, int]:
     """Return the options of an identity that the store records."""
     step = identity.increment or 1
     return bool(identity.always), (1 if step > 0 else -1) if identity.start is None else identity.start, step
-
-
-def _is_ddl(construct: object) -> bool:
-    if not isinstance(construct, str | TextClause):
-        return isinstance(construct, schema.ExecutableDDLElement)
-    with translated():
-        return Scanner(str(construct)).tokens[0].is_word("create", "alter", "drop", "truncate")

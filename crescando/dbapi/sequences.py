@@ -9,18 +9,18 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.constraints import quoted
 from crescando.client.execution.claims import furthest
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
-from crescando.dbapi.connection import Connection
-from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, find_table, stored_name
+from crescando.dbapi.catalog import Catalog
+from crescando.dbapi.connection import Connection, executor_of
+from crescando.dbapi.reflection import COUNTER_TABLE
 from crescando.errors import ConflictError, UnknownTableError
 from crescando.protocol.requests import SchemaChanged
-from crescando.query.dialects import NATIVE
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.parser import quote_name
 from crescando.transactions.buffer.overlay import KeylessOverlay, Overlay
 
-TABLE = COUNTER_TABLE
+TABLE = f"public.{COUNTER_TABLE}"
 
 _CREATE = f"CREATE TABLE IF NOT EXISTS {TABLE} (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)"
 _ADVANCE = (
@@ -31,19 +31,18 @@ _ADVANCE = (
 
 def fills_null(connection: Connection, column: Any, namespace: str | None = None) -> bool:
     """Return whether the cached catalog shows that the store replaces NULL in a SQLAlchemy column."""
-    schema = find_table(connection.store._dispatcher.backend.catalog(), namespace, column.table.name)
-    columns = () if schema is None else schema.columns
-    return any(each.identity and not each.identity.is_always and each.name == column.name for each in columns)
+    stored = Catalog.cached(connection).column(namespace, column.table.name, column.name)
+    return stored is not None and stored.identity is not None and not stored.identity.is_always
 
 
 def find_column(
     connection: Connection, table: str, column: str, namespace: str | None = None
 ) -> tuple[TableSchema, ColumnDef]:
     """Return the current definitions of a table and a column, by the names that SQLAlchemy has for them."""
-    catalog = current_catalog(connection)
-    if (schema := find_table(catalog, namespace, table)) is None:
-        raise UnknownTableError(f"{namespace}.{table}" if namespace else table, tuple(catalog))
-    return schema, schema.column(stored_name(column, schema.column_names))
+    catalog = Catalog.fetch(connection)
+    if (schema := catalog.table(namespace, table)) is None:
+        raise UnknownTableError(f"{namespace}.{table}" if namespace else table, tuple(catalog.entries))
+    return schema, catalog.column(namespace, table, column) or schema.column(column)
 
 
 def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int) -> range:
@@ -51,7 +50,7 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
     stored = schema.column(column)
     if stored.identity is None:
         return _from_counter_table(connection, schema, column, n_keys, above)
-    dispatcher = connection.store._dispatcher
+    dispatcher = connection._scope._dispatcher
     overlay = _overlay(connection, schema)
     uncommitted = None if overlay is None else overlay.supplied_keys.get(stored.id)
     beyond = furthest(stored, (above if above > 0 and stored.identity.step > 0 else None, uncommitted))
@@ -70,11 +69,15 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
 def _from_counter_table(
     connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int
 ) -> range:
-    def sql(text: str, parameters: Any = ()) -> Any:
-        # The store's session may have another dialect.
-        return connection.store._executors.of(NATIVE).run(text, parameters, connection.timeout_s)
+    def sql(text: str, parameters: Any = (), scope: Any = connection._session) -> Any:
+        return executor_of(scope).run(text, parameters, connection.timeout_s)
 
-    [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
+    # Only the transaction can read a table that it has created or altered.
+    is_private = connection._scope._dispatcher.draft is not None and (
+        connection._session._dispatcher.catalog().get(schema.name) != schema
+    )
+    query = f"SELECT max({quoted(column)}) FROM {quoted(schema.namespace.schema)}.{quoted(schema.local_name)}"
+    [(largest,)] = sql(query, scope=connection._scope if is_private else connection._session)
     floor = max(largest or 0, above, _largest_uncommitted(connection, schema, column))
     parameters = {"table": schema.id, "n": n_keys, "at_least": floor + n_keys}
     try:

@@ -180,12 +180,27 @@ def test_data_migrations_between_ddl(config, store, is_offline):
     assert rows(store, "SELECT * FROM alembic_version") == [("r1",)]
 
 
-def test_a_failed_revision_leaves_the_previous_version(config, store):
+def test_a_failed_revision_is_rolled_back(config, store):
     write_revision(config, "r1", "op.create_table('t', sa.Column('a', sa.Integer, unique=True))")
-    write_revision(config, "r2", "op.execute('INSERT INTO t VALUES (1), (1)')")
+    command.upgrade(config, "head")
+    steps = (
+        "op.execute('INSERT INTO t VALUES (1)')",
+        "op.add_column('t', sa.Column('b', sa.Integer))",
+        "op.create_table('u', sa.Column('a', sa.Integer))",
+        "op.execute('INSERT INTO t VALUES (1, 2)')",
+    )
+    write_revision(config, "r2", "; ".join(steps))
     with pytest.raises(sa.exc.IntegrityError):
         command.upgrade(config, "head")
     assert (rows(store, "SELECT * FROM alembic_version"), rows(store, "SELECT * FROM t")) == ([("r1",)], [])
+    assert (store.tables(), store.table("t").schema.column_names) == (("alembic_version", "t"), ("a",))
+
+
+def test_a_shorter_string_type_does_not_truncate(config, store):
+    store.sql("CREATE TABLE t AS SELECT 'long' AS a")
+    write_revision(config, "r1", "op.alter_column('t', 'a', type_=sa.String(2))")
+    with pytest.raises(sa.exc.DBAPIError, match="too long"):
+        command.upgrade(config, "head")
 
 
 @full_only

@@ -1,4 +1,4 @@
-"""SQLAlchemy's models on schemas and column types that PostgreSQL's dialect has created."""
+"""SQLAlchemy's models on schemas and column types that SQL has created."""
 
 import datetime as dt
 import uuid
@@ -22,7 +22,7 @@ KEY = uuid.UUID(int=0xAB << 100)
 
 @pytest.fixture(scope="module")
 def own_store():
-    with crescando.open(dialect="postgres", timeout_s=120) as store:
+    with crescando.open(timeout_s=120) as store:
         store.sql("CREATE TYPE mood AS ENUM ('sad', 'ok')")
         store.sql("CREATE DOMAIN pause AS interval")
         yield store
@@ -59,7 +59,6 @@ TYPES = [
     ("uuid", (sa.Uuid(as_uuid=False),), str(KEY), KEY),
     ("uuid[]", (sa.ARRAY(sa.Uuid),), [KEY], f"{{{KEY}}}"),
     ("jsonb", (sa.JSON, pg.JSONB), {"b": "é", "a": [1]}, '{"a":[1],"b":"é"}'),
-    ("json", (sa.JSON, pg.JSON), {"a": 1}, '{"a": 1}'),
     ("numeric", (sa.Numeric, sa.Numeric(9, 5)), Decimal("1.23456"), "1.23456"),
     ("numeric(30,4)", (sa.Numeric(30, 4),), Decimal(10**22), "1e22"),
     ("numeric(9,2)[]", (sa.ARRAY(sa.Numeric(9, 2)),), [Decimal("1.50")], "{1.5}"),
@@ -137,7 +136,19 @@ def test_both_representations_of_an_interval_give_equal_results(store, connectio
     assert list(results("interval")) == list(results("timestamp"))
 
 
-def test_json_operators(connection):
+@pytest.mark.parametrize("declared", ["json", "jsonb", "text"])
+def test_json_subscripts(store, connection, declared):
+    store.sql(f"CREATE TABLE app.t (id serial PRIMARY KEY, x {declared})")
+    table = model(pg.JSON)
+    connection.execute(table.insert().values(x={"a": [1, "b"], "c,d": True}))
+    x = table.c.x
+    query = sa.select(x["a"], x["a"][0].as_integer(), x["a", 1].astext, x[("c,d",)].as_boolean())
+    assert connection.execute(query).all() == [([1, "b"], 1, "b", True)]
+    literal = query.compile(connection, compile_kwargs={"literal_binds": True})
+    assert connection.exec_driver_sql(str(literal)).all() == [('[1, "b"]', 1, "b", True)]
+
+
+def test_jsonb_operators(connection):
     table = model(pg.JSONB)
     table.create(connection)
     connection.execute(table.insert().values(x={"a": [1, "b"], "c": True}))
@@ -174,7 +185,8 @@ def test_a_table_in_a_schema_is_not_confused_with_its_namesake(store, connection
     assert connection.scalars(table.insert().returning(table.c.id), [{"x": 7}, {"x": 8}]).all() == [1, 2]
     assert connection.execute(table.insert().values(x=9)).inserted_primary_key == (3,)
     connection.execute(table.update().where(table.c.id == 2).values(x=table.c.x + 1))
-    for other in (namesake, model(sa.Integer, "public")):
+    assert connection.scalar(sa.select(namesake.c.id).join(table, table.c.x == namesake.c.x)) == 50
+    for other in (namesake.alias(), model(sa.Integer, "public")):
         joined = sa.select(table.c.id, other.c.id).join_from(table, other, table.c.x == other.c.x)
         assert connection.execute(joined).all() == [(1, 50)]
         assert (
@@ -204,6 +216,7 @@ def test_alembic_and_pandas_in_a_schema(store, connection, schema):
     op.alter_column("t", "n", type_=sa.BigInteger, server_default=None, new_column_name="m", schema=schema)
     op.drop_index(f"ix_{schema}_t_n", schema=schema)
     op.rename_table("t", "renamed", schema=schema)
+    connection.commit()
     assert store.table(f"{schema}.renamed").schema.column_names == ("id", "x", "m")
     for mode in ("fail", "replace", "append"):
         pd.DataFrame({"n": [1]}).to_sql("frame", connection.engine, schema=schema, if_exists=mode)

@@ -106,9 +106,53 @@ def test_an_index_does_not_disturb_a_transaction_by_default(recording, store):
         with pytest.warns(dbapi.UnenforcedConstraintWarning, match="already has"):
             sa.Index("first", t.c.a).create(connection)
         connection.execute(t.insert())
-        with pytest.warns(dbapi.UnenforcedConstraintWarning, match="skipped"):
-            sa.Index("second", t.c.a).create(connection)
+        sa.Index("second", t.c.a).create(connection)
     assert store.table("t").count() == 1
+    assert [each.name for each in store.table("t").schema.indexes] == ["first", "second"]
+
+
+@pytest.mark.parametrize("key", ["serial", "int GENERATED ALWAYS AS IDENTITY", "int"])
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_reflection_and_keys_follow_the_transactions_own_ddl(enforcing, store, key, is_committed):
+    with enforcing.connect() as connection:
+        connection.exec_driver_sql(f"CREATE TABLE old (id {key} PRIMARY KEY)")
+        t = sa.Table("old", sa.MetaData(), autoload_with=connection)
+        assert connection.scalars(t.insert().returning(t.c.id), [{}, {}]).all() == [1, 2]
+        assert not sa.inspect(enforcing).has_table("old")
+        connection.exec_driver_sql("ALTER TABLE old RENAME TO t")
+        connection.exec_driver_sql("ALTER TABLE t ADD n int DEFAULT 5")
+        assert sa.inspect(connection).get_table_names() == ["t"]
+        t = sa.Table("t", sa.MetaData(), autoload_with=connection)
+        assert connection.execute(t.insert().returning(t), [{}, {}]).all() == [(3, 5), (4, 5)]
+        if is_committed:
+            connection.commit()
+            assert connection.execute(t.insert()).inserted_primary_key == (5,)
+    assert sa.inspect(enforcing).get_table_names() == ["t"] * is_committed
+
+
+def test_reflected_expressions_can_be_declared_again(enforcing, store):
+    store.sql(
+        "CREATE TABLE t (a int CHECK (a::text LIKE '1%'), b text DEFAULT concat('x', NULL), "
+        "c float GENERATED ALWAYS AS (a * 1.5) STORED)"
+    )
+    reflected = sa.Table("t", sa.MetaData(), autoload_with=enforcing)
+    with enforcing.begin() as connection:
+        reflected.drop(connection)
+        reflected.create(connection)
+        assert connection.execute(reflected.insert().values(a=1).returning(reflected)).one() == (1, "x", 1.5)
+        with pytest.raises(sa.exc.IntegrityError):
+            connection.execute(reflected.insert().values(a=2))
+
+
+def test_reflection_follows_the_search_path(enforcing):
+    t = table()
+    t.create(enforcing)
+    with enforcing.connect() as connection:
+        connection.exec_driver_sql("CREATE SCHEMA tenant")
+        connection.exec_driver_sql("SET LOCAL search_path = tenant")
+        assert not sa.inspect(connection).has_table("t")
+        t.metadata.create_all(connection)
+        assert [sa.inspect(connection).get_table_names(x) for x in (None, "tenant")] == [["t"], ["t"]]
 
 
 def test_tables_that_refer_to_each_other(enforcing, store):
@@ -149,7 +193,7 @@ def test_reflection(enforcing, store, schema):
 
     columns = {each["name"]: each for each in inspector.get_columns("t", schema)}
     assert [str(columns[name]["type"]) for name in "ce"] == ["VARCHAR(9)", "CHAR(2)"]
-    assert columns["e"]["default"] == "'no'"
+    assert columns["e"]["default"] == "'no'::bpchar"
     assert columns["id"]["identity"] == {"always": False, "start": 1, "increment": 1}
     assert inspector.get_pk_constraint("t", schema) == {"name": "t_pkey", "constrained_columns": ["id"]}
     assert inspector.get_unique_constraints("t", schema) == [{"name": "t_a_key", "column_names": ["a"]}]
@@ -158,7 +202,7 @@ def test_reflection(enforcing, store, schema):
     assert (key["name"], key["referred_columns"], key["options"]) == ("up", ["id"], {"ondelete": "SET NULL"})
     unique, plain, mixed = inspector.get_indexes("t", schema)
     assert (unique["unique"], plain["unique"], plain["column_names"]) == (True, False, ["d"])
-    assert (mixed["expressions"], mixed["column_sorting"]) == (["a", "lower(c)"], {"a": ("desc",)})
+    assert (mixed["expressions"], mixed["column_sorting"]) == (["a", "lower(c::text)"], {"a": ("desc",)})
     assert [inspector.has_index("t", name, schema) for name in ("mixed", "up")] == [True, False]
 
     assert (inspector.get_table_names(schema), inspector.get_view_names(schema)) == (["t"], ["v"])

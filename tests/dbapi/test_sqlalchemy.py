@@ -10,7 +10,6 @@ from decimal import Decimal
 import pandas as pd
 import pytest
 import sqlalchemy as sa
-from msgspec.structs import replace
 from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql, sqlite
 
@@ -131,11 +130,7 @@ def test_types_round_trip_and_are_reflected(engine, store):
     assert list(metadata.tables) == ["t"]
     metadata.tables["t"].to_metadata(metadata, name="Copy").create(engine)
     copy = store.table("Copy").schema
-    # A UUID column is reflected as TEXT, because it may hold any string.
-    columns = tuple(
-        replace(x, declared="") if x.declared == "uuid" else x for x in store.table("t").schema.columns
-    )
-    assert (copy.columns, copy.primary_key) == (columns, ("id",))
+    assert (copy.columns, copy.primary_key) == (store.table("t").schema.columns, ("id",))
     assert [sa.inspect(engine).has_table(name) for name in ("Copy", "copy", "COPY")] == [True, True, False]
     with pytest.raises(sa.exc.NoSuchTableError):
         sa.Table("missing", metadata, autoload_with=engine)
@@ -161,8 +156,11 @@ def test_core_queries_agree_with_sqlite(engine, t):
         *map(ordered.where, conditions),
         ordered.offset(1),
         ordered.limit(2).offset(1).with_for_update(),
+        ordered.outerjoin(other, other.c.id == key + 1).with_for_update(of=t),
         ordered.add_columns(key / 2, key // 2, key % 2, -key, name + "x", sa.cast(key, sa.String)),
-        ordered.add_columns(sa.case((key > 1, "big"), else_=None), sa.func.rank().over(order_by=name)),
+        ordered.add_columns(
+            sa.case((key > 1, "big"), else_=None), sa.func.rank().over(order_by=name.nulls_last())
+        ),
         ordered.outerjoin(counts, counts.c.name == name).add_columns(counts.c.n),
         sa.select((key % 2).label("odd"), sa.func.sum(key)).group_by("odd").order_by("odd"),
         sa.select(odd := key % 2, sa.func.sum(key)).group_by(odd).order_by(odd),

@@ -9,7 +9,8 @@ from alembic.autogenerate import produce_migrations, render_python_code
 from alembic.migration import MigrationContext
 from sqlalchemy.dialects import postgresql
 
-from crescando import dbapi
+from crescando import DataType, dbapi
+from crescando.dbapi.column_types import NativeTime
 from tests.datatypes.values import fill, stored
 
 
@@ -36,7 +37,9 @@ def test_a_reflected_table_is_copied(store, connection, table):
     literal = copy.insert().values(**first).compile(connection, compile_kwargs={"literal_binds": True})
     connection.exec_driver_sql(str(literal))
     connection.execute(copy.insert(), others)
-    assert store.table("copy").select().types == store.table("t").select().types
+    # SQL cannot declare an array of 8-bit integers.
+    kinds = [DataType("int16[]") if x == DataType("int8[]") else x for x in store.table("t").select().types]
+    assert list(store.table("copy").select().types) == kinds
     assert stored(store.table("copy")) == stored(store.table("t"))
     assert connection.scalar(sa.select(copy.c.id).filter_by(**others[0])) == 1
 
@@ -47,7 +50,7 @@ def test_alembic_renders_the_types(connection, table):
     code = render_python_code(
         produce_migrations(context, sa.MetaData()).downgrade_ops, migration_context=context
     )
-    for each in ("NativeTime()", "VARDECIMAL()", "sa.INTEGER()", "postgresql.INTERVAL()"):
+    for each in ("sa.TIME()", "VARDECIMAL()", "sa.INTEGER()", "postgresql.INTERVAL()"):
         assert f"postgresql.ARRAY({each})" in code
 
 
@@ -73,18 +76,14 @@ def test_operators(connection, table):
         assert connection.scalar(sa.select(expression).where(c.id == 0)) == expected, str(expression)
 
 
-def test_generic_types_keep_their_representation(store, connection):
-    columns = (
-        sa.Column("a", sa.Time),
-        sa.Column("b", sa.Interval),
-        sa.Column("c", sa.ARRAY(sa.Numeric(20, 2))),
-    )
-    table, row = sa.Table("t", sa.MetaData(), *columns), (dt.time(1), dt.timedelta(1), [Decimal("1.50")])
+def test_generic_types_are_those_of_postgresql(store, connection):
+    kinds = sa.Time, NativeTime, sa.Interval, sa.Numeric, sa.ARRAY(sa.Numeric(20, 2)), sa.DateTime
+    noon = dt.datetime(2024, 1, 1, 12)
+    row = dt.time(1), dt.time(2), dt.timedelta(1), Decimal("0.00042"), [Decimal("1.50")], noon
+    table = sa.Table("t", sa.MetaData(), *(sa.Column(f"c{at}", kind) for at, kind in enumerate(kinds)))
     table.create(connection)
     connection.execute(table.insert().values(row))
-    assert store.sql("SELECT a, b FROM t").rows() == [("01:00:00.000000", dt.datetime(1970, 1, 2))]
-    store.sql("ALTER TABLE t ALTER a TYPE TIME USING CAST(a AS TIME)")
-    assert connection.execute(table.select().filter_by(a=row[0])).one() == row
+    assert store.sql("SELECT * FROM t").rows() == connection.execute(table.select()).all() == [row]
 
 
 def test_description(connection, table):
