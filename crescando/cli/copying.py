@@ -3,113 +3,101 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from decimal import Decimal
+from collections.abc import Callable, Mapping
+from contextvars import copy_context
 
-from crescando import DataType, Session, TableSchema
-from crescando.catalog.constraints import quoted
-from crescando.catalog.names import DATABASE, SCHEMA, Namespace
-from crescando.errors import NotSupportedError, PostgresError, StatementError
-from crescando.expressions.expression import ColumnName, Identifier
-from crescando.query.ddl.changes import base_table, find_column
+from crescando import Session, TableSchema
+from crescando.errors import NotSupportedError, StatementError
+from crescando.query.ddl.rendering import written_name
+from crescando.query.postgres.quotes import requoted
 from crescando.schema import ColumnDef
-from crescando.sql.dialects import CRESCANDO
+from crescando.sql.clock import Clock
+from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexicon import QUOTED, unescaped
-from crescando.sql.parser import SCHEMAS
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres import inputs
-from crescando.sql.postgres.inputs.strings import parse_bytea
+from crescando.sql.postgres.any_case import WORDS, respelled, words_of
+from crescando.sql.postgres.resolver import Resolver, missing_column
 from crescando.sql.postgres.types import type_of
+from crescando.sql.search_path import Name
 
 HEADER = re.compile(
-    rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"
+    rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.$])++\s*+(?:\((?:{QUOTED}|[\w\s,$])++\)\s*+)?"
     r"from\s++stdin\b[^;\n]*+);[ \t]*+(?:\r?\n|\Z)"
 )
 END = re.compile(r"(?m)^\\\.\r?$")
 
 _CELLS_PER_INSERT = 1 << 16
 
+_Parsers = list[tuple[str, Callable[[str], object]]]
+"""The name and the input function of each column."""
 
-def copy(
-    session: Session, command: str, schemas: dict[str, TableSchema], *, is_postgres: bool = False
-) -> int:
-    """Insert the rows that follow a COPY header, and return their number."""
+
+def copy(session: Session, command: str, clock: Clock) -> int:
+    """Insert the rows that follow a COPY header, and return their number. `clock` is the session's."""
     header = HEADER.match(command)
     assert header is not None
-    table, columns = _target(header[1], schemas)
+    catalog = session.schemas_nowait().result()
+    table, columns = copy_context().run(_target, header[1], catalog, clock)
     if (end := END.search(command, header.end())) is None:
         raise StatementError("the data of COPY must follow it in a script, and end with the line \\.")
     lines = command[header.end() : end.start()].split("\n")[:-1]
-    # Every line is converted first, so that a malformed one changes nothing.
-    readers = [(column.name, _reader(column, is_postgres)) for column in columns]
-    rows = [_row(line, number, readers) for number, line in enumerate(lines, 1)]
-    names, marks = ", ".join(quoted(each.name) for each in columns), f"({','.join('?' * len(columns))})"
-    head, step = (
-        f"INSERT INTO {quoted(table)} ({names}) OVERRIDING SYSTEM VALUE",
-        _CELLS_PER_INSERT // len(columns),
+    # Every line is checked first, so that a malformed one changes nothing.
+    parsers: _Parsers = [(column.name, inputs.parser(type_of(column).oid)) for column in columns]
+    rows = clock.run(lambda: [_row(line, number, parsers) for number, line in enumerate(lines, 1)])
+    names = ", ".join(written_name(each.name) for each in columns)
+    insert = (
+        f"INSERT INTO {written_name(table.namespace.schema, table.local_name)} ({names}) "
+        f"OVERRIDING SYSTEM VALUE VALUES ({', '.join('?' * len(columns))})"
     )
+    step = _CELLS_PER_INSERT // len(columns)
     for start in range(0, len(rows), step):
-        batch = rows[start : start + step]
-        session.sql(f"{head} VALUES {','.join([marks] * len(batch))}", [x for row in batch for x in row])
+        session.sql_many(insert, rows[start : start + step])
     return len(rows)
 
 
-def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[ColumnDef]]:
-    cursor = Cursor.of(header, CRESCANDO)
+def _target(
+    header: str, catalog: Mapping[str, TableSchema], clock: Clock
+) -> tuple[TableSchema, list[ColumnDef]]:
+    """Return the table and the copied columns. This sets `WORDS`, so it needs a context of its own."""
+    cursor = Cursor.of(requoted(header), POSTGRES)
     parsed = read_copy(cursor)
     if parsed != Copy(True, parsed.table, parsed.columns, schema=parsed.schema, database=parsed.database):
         raise NotSupportedError("COPY with options is not supported; use crescando load for CSV")
-    words = {each.text for each in cursor.tokens if each.kind == "word"}
-    table, *names = [(Identifier if x in words else ColumnName)(x) for x in (parsed.table, *parsed.columns)]
-    own = parsed.schema if parsed.schema.lower() not in ("", *SCHEMAS) else SCHEMA
-    prefix = Namespace(parsed.database or DATABASE, own).prefix
-    schema = base_table(type(table)(prefix + table.name), schemas)
-    return schema.name, [find_column(schema, each) for each in names] or [
-        x for x in schema.columns if not x.generated
-    ]
+    WORDS.set(words_of(cursor.tokens))
+    table = Resolver(catalog, path=clock.path).required(Name(parsed.table, parsed.schema, parsed.database))
+    if table.view:
+        raise StatementError(f'cannot copy to {table.kind} "{table.local_name}"', sqlstate="42809")
+    columns = [_column(table, each) for each in parsed.columns]
+    return table, columns or [each for each in table.columns if not each.generated]
 
 
-def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object]]]) -> list[object]:
-    fields, values = line.removesuffix("\r").split("\t"), list[object]()
-    if len(fields) != len(readers):
+def _column(table: TableSchema, name: str) -> ColumnDef:
+    stored = name if name in table.column_names else respelled(name, table.column_names)
+    if not stored:
+        raise missing_column(name, table, table.local_name)
+    return table.column(stored)
+
+
+def _row(line: str, number: int, parsers: _Parsers) -> list[str | None]:
+    """Return the fields of a line without their escapes. Raise if one is not valid for its column."""
+    fields, values = line.removesuffix("\r").split("\t"), list[str | None]()
+    if len(fields) != len(parsers):
         raise StatementError(
-            f"row {number} of COPY has {len(fields)} fields instead of {len(readers)}", sqlstate="22P04"
+            f"row {number} of COPY has {len(fields)} fields instead of {len(parsers)}", sqlstate="22P04"
         )
-    for field, (name, read) in zip(fields, readers, strict=True):
+    for field, (name, parse) in zip(fields, parsers, strict=True):
+        if field == r"\N":
+            values.append(None)
+            continue
         try:
-            values.append(
-                None
-                if field == r"\N"
-                else read(unescaped(field.encode()).decode() if "\\" in field else field)
-            )
-        except ValueError, KeyError, ArithmeticError, StatementError:
+            value = unescaped(field.encode()).decode() if "\\" in field else field
+            parse(value)
+        except (UnicodeError, StatementError) as error:
             raise StatementError(
-                f"row {number} of COPY: {field!r:.80} does not fit column {name!r}", sqlstate="22P02"
+                f"row {number} of COPY: {field!r:.80} does not fit column {name!r}: {error}",
+                sqlstate=error.sqlstate if isinstance(error, StatementError) else "22021",
             ) from None
+        values.append(value)
     return values
-
-
-def _reader(column: ColumnDef, is_postgres: bool) -> Callable[[str], object]:
-    if not is_postgres:
-        return _plain_reader(column.type)
-    parse, plain = inputs.parser(type_of(column).oid), _plain_reader(column.type)
-
-    def read(field: str) -> object:
-        try:
-            return parse(field)
-        except PostgresError as error:
-            # Only a malformed value is final; the store rounds or keeps some that the dialect cannot hold.
-            if error.sqlstate == "22P02":
-                raise
-        return plain(field)
-
-    return read
-
-
-def _plain_reader(kind: DataType) -> Callable[[str], object]:
-    if kind.is_number:
-        return int if kind.is_integer else float if kind.is_float else Decimal
-    if kind is DataType.BYTES:
-        return parse_bytea
-    return (lambda field: inputs.BOOLEANS[field.lower()]) if kind is DataType.BOOL else str

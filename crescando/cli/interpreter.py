@@ -8,26 +8,26 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from graphlib import TopologicalSorter
 from typing import Any
 
 from crescando import Answer, AnswerStream, DataType, Session, TableSchema
-from crescando.catalog.constraints import quoted
-from crescando.catalog.names import PUBLIC, resolve_name
-from crescando.catalog.namespaces import namespaces_of
+from crescando.catalog.names import resolve_name
 from crescando.cli import copying
+from crescando.cli.leniency import run_leniently
 from crescando.cli.output import count_rows, print_data, print_table, printable
-from crescando.cli.pg_dumps import ON_SEQUENCE, OWNER_CHANGE, SKIPPED, depends_on_dialect, is_pg_dump
+from crescando.cli.pg_dumps import OWNER_CHANGE, SKIPPED, is_pg_dump
 from crescando.cli.progress import StatementBar
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
-from crescando.cli.sequences import ScriptSequences
 from crescando.cli.sqlite_dumps import SqliteDump
-from crescando.cli.sqlite_types import translated
+from crescando.cli.sqlite_scripts import translated
 from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
 from crescando.expressions.values.columns import string_column
-from crescando.query.ddl.rendering import create_table_statement
-from crescando.query.dialects import NATIVE, POSTGRES
-from crescando.query.views import create_view_statement
+from crescando.query.ddl.rendering import (
+    catalog_statements,
+    create_table_statement,
+    create_view_statement,
+)
+from crescando.query.postgres.executor import PostgresExecutor
 from crescando.types import Position
 
 COMMANDS = {
@@ -43,7 +43,6 @@ COMMANDS = {
 _KEYS = "End a statement with a semicolon. Tab completes, Ctrl-R searches the history and Ctrl-C cancels."
 _READ_DEPTH_MAX = 16
 _EXCERPT_CHARS = 40
-_UNSIZED_NUMERIC = re.compile(r"\snumeric(?![\w(])")
 
 
 def report(message: str) -> None:
@@ -54,10 +53,7 @@ def report(message: str) -> None:
 
 @dataclass
 class Interpreter:
-    """A session of the store's own dialect, and its output settings.
-
-    `dialect` is that of the commands. Without it, a pg_dump script has PostgreSQL's.
-    """
+    """A session and its output settings."""
 
     session: Session
     mode: str = "table"
@@ -65,16 +61,13 @@ class Interpreter:
     max_rows: int = 0
     timer: bool = False
     has_quit: bool = False
-    dialect: str | None = None
     shows_progress: bool = False
     _is_pg_dump: bool = False
     _read_depth: int = 0
     _elapsed_s: float = 0.0
-    _sequences: ScriptSequences = field(init=False)
     _dump: SqliteDump = field(init=False)
 
     def __post_init__(self) -> None:
-        self._sequences = ScriptSequences(self.session)
         self._dump = SqliteDump(self.session, self.schemas)
 
     def execute(self, command: str, *, is_dumped: bool = False) -> None:
@@ -87,7 +80,7 @@ class Interpreter:
         elif command.startswith("\\"):
             _psql_command(command)
         elif copying.HEADER.match(command):
-            n_rows = copying.copy(self.session, command, self.schemas(), is_postgres=self._is_postgres)
+            n_rows = copying.copy(self.session, command, self._executor._clock(""))
             self._status(f"{count_rows(n_rows)} affected")
         else:
             self._statement(command)
@@ -119,7 +112,7 @@ class Interpreter:
 
     def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
         """Return the current tables and views by name, including changes by other sessions."""
-        catalog = self.session._fetch_catalog(dict, "the request to list tables").result(timeout_s)
+        catalog = self.session.schemas_nowait().result(timeout_s)
         return {name: x for name, x in sorted(catalog.items()) if x.is_listed and not x.temporary_of}
 
     def roll_back(self) -> bool:
@@ -174,56 +167,23 @@ class Interpreter:
             yield page
 
     @property
-    def _is_postgres(self) -> bool:
-        return self._is_pg_dump if self.dialect is None else self.dialect == POSTGRES
+    def _executor(self) -> PostgresExecutor:
+        executor = self.session._executors.of("postgres")
+        assert isinstance(executor, PostgresExecutor)
+        return executor
 
     def _run(self, statement: str) -> Any:
         if SKIPPED.fullmatch(statement) or (self._is_pg_dump and OWNER_CHANGE.fullmatch(statement)):
             return None
-        if self._is_postgres and self._is_pg_dump:
-            return (self._run_on_sequence if ON_SEQUENCE.match(statement) else self._run_dumped)(statement)
-        if self._is_postgres:
-            return self._sql(statement, POSTGRES)
-        if self._sequences.execute(statement) or self._dump.execute(statement):
+        if self._is_pg_dump or self._dump.is_active:
+            return run_leniently(self._sql, statement, lambda x: report(f"crescando: warning: {x}"))
+        return self._sql(statement)
+
+    def _sql(self, statement: str) -> Any:
+        if not self._is_pg_dump and self._dump.execute(statement):
             return None
         self._dump.prepare(statement)
-        return self._sql(statement, NATIVE)
-
-    def _run_on_sequence(self, statement: str) -> Any:
-        """Only warn if the target of a dump lacks a sequence, or has kept it from an earlier load."""
-        try:
-            self._sql(statement, POSTGRES)
-        except StatementError as error:
-            if error.sqlstate != ("42P07" if keyword(statement) == "CREATE" else "42P01"):
-                raise
-            report(f"crescando: warning: skipped a statement on a sequence: {error}")
-
-    def _run_dumped(self, statement: str) -> Any:
-        """Run a statement of a dump. The store's dialect accepts some that PostgreSQL's refuses."""
-        try:
-            return self._sql(statement, POSTGRES)
-        except StatementError as error:
-            refusal = error
-        try:
-            result = self._sql(statement, NATIVE)
-        except StatementError:
-            if depends_on_dialect(statement):  # The store's dialect may stop at an expression that is valid.
-                raise refusal from None
-            raise
-        warning = f"crescando: warning: {' '.join(statement[:200].split()):.60} ..."
-        if depends_on_dialect(statement):
-            report(
-                f"{warning} ran in the store's own dialect, where its expressions can have other results "
-                f"than in PostgreSQL: {refusal}"
-            )
-        if _UNSIZED_NUMERIC.search(statement):
-            report(
-                f"{warning} rounds a numeric without a precision to 3 decimal places; declare numeric(p,s)"
-            )
-        return result
-
-    def _sql(self, statement: str, dialect: str) -> Any:
-        return self.session._executors.of(dialect).run(statement, (), None, may_stream=True)
+        return self._executor.run(statement, (), None, may_stream=True)
 
     def _status(self, message: str) -> None:
         (print if self.mode == "table" else report)(message)
@@ -246,17 +206,14 @@ class Interpreter:
             self._print(Answer.of(Position(0), ("name",), [string_column(DataType.STRING, names, None)]))
 
     def _print_schemas(self, name: str) -> None:
-        schemas = self.schemas()
-        for own in () if name else namespaces_of(self.session.schemas()):
-            if own != PUBLIC and not own.is_temporary:
-                statement = f"CREATE SCHEMA {quoted(own.schema)};"
-                print(printable(statement) if sys.stdout.isatty() else statement)
-        for each in [self._resolve(name, schemas)] if name else _creation_order(schemas):
-            statement = (create_view_statement if schemas[each].view else create_table_statement)(
-                schemas[each]
-            )
-            # Redirected output must recreate the exact names.
-            print(f"{printable(statement) if sys.stdout.isatty() else statement};")
+        schemas, catalog = self.schemas(), self.session.schemas()
+        if name:
+            entry = schemas[self._resolve(name, schemas)]
+            script = (create_view_statement if entry.view else create_table_statement)(entry, catalog) + ";"
+        else:
+            script = "\n".join(catalog_statements(catalog))
+        if script:  # Redirected output must recreate the exact names.
+            print(printable(script) if sys.stdout.isatty() else script)
 
     def _resolve(self, name: str, schemas: dict[str, TableSchema]) -> str:
         if (exact := name.strip('"')) in schemas:
@@ -323,13 +280,6 @@ def _explained(error: PostgresError, statement: str) -> str:
         lines += prefix + tail.replace("\t", " "), " " * len(prefix) + "^"
     lines += [f"{name}: {value}" for name, value in (("DETAIL", error.detail), ("HINT", error.hint)) if value]
     return "\n".join(lines)
-
-
-def _creation_order(schemas: dict[str, TableSchema]) -> list[str]:
-    """Put each view after its sources. A foreign key may precede its target."""
-    sources = {name: [source.table for source in each.view_sources] for name, each in schemas.items()}
-    ordered = [name for name in TopologicalSorter(sources).static_order() if name in schemas]
-    return [name for name in schemas if not schemas[name].view] + [x for x in ordered if schemas[x].view]
 
 
 def _psql_command(command: str) -> None:

@@ -18,10 +18,11 @@ from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.output import create_output
 
 from crescando import TableSchema, __version__
+from crescando.catalog.names import DATABASE
 from crescando.cli.interpreter import COMMANDS, Interpreter, report
 from crescando.cli.scripts import is_ready, split_commands
 from crescando.errors import CrescandoError
-from crescando.sql.parser import quote_name
+from crescando.query.ddl.rendering import entry_name, written_name
 
 KEYWORDS = re.findall(
     r"\w+",
@@ -34,7 +35,7 @@ KEYWORDS = re.findall(
 )
 _BEFORE_TABLE = {"from", "join", "into", "update", "table", ".schema"}
 _ALIASES = {"help": ".help", "\\?": ".help", "quit": ".quit", "exit": ".quit", "\\q": ".quit"}
-_TOKEN = re.compile(r"""'[^']*'?|"[^"]*"?|--.*|^\.\w*|\w+|\s+|.""")
+_TOKEN = re.compile(r"""'[^']*'?|"(?:[^"]|"")*"?|--.*|^\.\w*|\w+|\s+|.""")
 _CATALOG_TIMEOUT_S = 2.0
 
 
@@ -50,27 +51,38 @@ class SqlCompleter(Completer):
             return
         is_command = len(tokens) == 2 and tokens[-1].startswith(".")
         word = tokens.pop() if is_command or re.match(r'["\w]', tokens[-1]) else ""
-        *_, qualifier, previous = ["", *(token.lower() for token in tokens if not token.isspace())]
+        *_, before, qualifier, previous = ["", "", *(x.lower() for x in tokens if not x.isspace())]
         if is_command:
             candidates = list(COMMANDS)
         elif previous in _BEFORE_TABLE:
-            candidates = list(map(quote_name, self.schemas))
+            candidates = list(map(entry_name, self._tables))
+        elif previous == ".":
+            own = [x for x in self._tables if x.namespace.schema.lower() == _unquoted(qualifier)]
+            candidates = [written_name(each.local_name) for each in own]
+            candidates += () if before in _BEFORE_TABLE else self._columns(qualifier, document.text)
         else:
-            candidates = self._columns(qualifier if previous == "." else "", document.text)
-            if previous != ".":
-                candidates += map(quote_name, self.schemas)
-                candidates += map(str.lower, KEYWORDS) if word.islower() else KEYWORDS
+            candidates = [*self._columns("", document.text), *map(entry_name, self._tables)]
+            candidates += map(str.lower, KEYWORDS) if word.islower() else KEYWORDS
         for candidate in dict.fromkeys(candidates):
             if candidate.lstrip('"').lower().startswith(word.lstrip('"').lower()) and candidate.isprintable():
                 yield Completion(candidate, -len(word))
 
+    @property
+    def _tables(self) -> list[TableSchema]:
+        """The tables and views that SQL can name; other databases need the server."""
+        return [each for each in self.schemas.values() if each.namespace.database == DATABASE]
+
     def _columns(self, qualifier: str, statement: str) -> list[str]:
         def named_in(sql: str) -> list[TableSchema]:
-            words = set(re.findall(r"\w+", sql.lower()))
-            return [schema for name, schema in self.schemas.items() if name.lower() in words]
+            words = set(map(_unquoted, _TOKEN.findall(sql.lower())))
+            return [each for each in self._tables if each.local_name.lower() in words]
 
-        schemas = named_in(qualifier) or named_in(statement) or self.schemas.values()
-        return [quote_name(name) for schema in schemas for name in schema.column_names]
+        schemas = named_in(qualifier) or named_in(statement) or self._tables
+        return [written_name(name) for schema in schemas for name in schema.column_names]
+
+
+def _unquoted(token: str) -> str:
+    return token[1:-1].replace('""', '"') if token.startswith('"') else token
 
 
 class _ShellHistory(FileHistory):

@@ -18,7 +18,6 @@ from functools import partial
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
 from crescando.common.paths import is_url
 from crescando.errors import CrescandoError, ReadOnlyError, SpecError
-from crescando.query.dialects import DIALECTS
 
 TERMINAL_ROWS = 50
 
@@ -46,11 +45,6 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     for command in (sql, shell):
         command.add_argument(
             "-f", "--file", action="append", default=[], help="a script file to run first (repeatable)"
-        )
-        command.add_argument(
-            "--dialect",
-            choices=DIALECTS,
-            help="the SQL dialect (default: postgres for a pg_dump script, otherwise crescando)",
         )
         command.add_argument(
             "--atomic-statements",
@@ -115,7 +109,7 @@ def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
     """Return each command's location, a prefix for errors; the command; and whether pg_dump wrote it."""
     from crescando.cli.pg_dumps import is_pg_dump
     from crescando.cli.scripts import read_script, split_commands
-    from crescando.cli.sqlite_types import translated
+    from crescando.cli.sqlite_scripts import translated
 
     inputs = [(each, True) for each in args.file]
     inputs += [(each, each == "-" or _is_file_name(each)) for each in args.statements]
@@ -148,7 +142,7 @@ def _sql(args: argparse.Namespace) -> int:
     opened = partial(open_target, args, create=creates, atomic_statements=args.atomic_statements)
     with ExitStack() as stack:
         store = stack.enter_context(opened(only_reads=only_reads))
-        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, dialect=args.dialect)
+        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows)
         n_failed = 0
         for location, command, is_dumped in commands:
             try:
@@ -193,6 +187,6 @@ def _shell(args: argparse.Namespace) -> int:
         banner = f"Connected to {args.db}."
     _prepare_output(args)
     with open_target(args, create=True, atomic_statements=args.atomic_statements) as store:
-        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, timer=True, dialect=args.dialect)
+        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, timer=True)
         interact(interpreter, banner, args.file)
     return 0

@@ -9,15 +9,17 @@ from crescando import Session, TableSchema
 from crescando.catalog.constraints import ForeignKey
 from crescando.cli.scripts import keyword
 from crescando.errors import CrescandoError, StatementError
-from crescando.sql.dialects import CRESCANDO
+from crescando.query.ddl.rendering import entry_name, written_name
+from crescando.query.postgres.quotes import requoted
+from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexicon import STRING
-from crescando.sql.parser import Parser, quote_name
+from crescando.sql.parser.cursor import Cursor
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
 _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')
 _INTERNAL = re.compile(
     r'(?i)(?:delete from|create table(?: if not exists)?) "?sqlite_sequence\b'
-    r'|insert into "?sqlite_stat[1-4]\b'
+    r'|insert into "?sqlite_stat[1-4]\b|analyze "?sqlite_(?:master|schema)\b'
 )
 
 _COMMIT_BYTES = 8 << 20
@@ -41,11 +43,7 @@ class SqliteDump:
             elif not self._session.in_transaction:  # As in SQLite.
                 self.finish()
         elif found := _COUNTER.fullmatch(statement):
-            table = found[1][1:-1].replace("''", "'")
-            schema = self._schemas().get(table)
-            for name in [each.name for each in schema.columns if each.identity] if schema else ():
-                action = f"ALTER COLUMN {quote_name(name)} RESTART WITH {int(found[2]) + 1}"
-                self._define(f"ALTER TABLE {quote_name(table)} {action}")
+            self._restart(found[1][1:-1].replace("''", "'"), int(found[2]) + 1)
         elif _INTERNAL.match(statement):
             return not any(name.lower().startswith("sqlite_") for name in self._schemas())
         elif self._is_active and keyword(statement) in ("CREATE", "ALTER", "DROP"):
@@ -53,6 +51,11 @@ class SqliteDump:
         else:
             return False
         return True
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the script is between the PRAGMA and its end."""
+        return self._is_active
 
     def prepare(self, statement: str) -> None:
         """Commit before an INSERT if the dump's transaction has grown large."""
@@ -78,8 +81,15 @@ class SqliteDump:
         if problems:
             raise StatementError("\n".join(problems))
 
+    def _restart(self, table: str, value: int) -> None:
+        schema = self._schemas().get(table)
+        for column in schema.columns if schema else ():
+            if schema and column.identity:
+                action = f"ALTER COLUMN {written_name(column.name)} RESTART WITH {value}"
+                self._define(f"ALTER TABLE {entry_name(schema)} {action}")
+
     def _define(self, statement: str) -> None:
-        """Run DDL outside the transaction, since it cannot alter a table that has uncommitted rows."""
+        """Run DDL outside the transaction, so that its tables need not be kept as drafts while they load."""
         is_divided = self._is_active and self._session.in_transaction
         if is_divided:
             self._session.sql("COMMIT")
@@ -88,8 +98,7 @@ class SqliteDump:
             is_new = name is not None and name.lower() not in map(str.lower, self._session.tables())
             self._session.sql(statement)
             # Only the script's own tables are affected: other sessions rely on the constraints of the rest.
-            if name is not None and is_new:
-                schema = self._session.table(name).schema
+            if name is not None and is_new and (schema := self._schemas().get(name)):
                 keys = [each for each in schema.enforced if isinstance(each, ForeignKey)]
                 self._suspended.update((each.name, each.columns) for each in keys)
                 self._set_enforcement(schema, [each.name for each in keys], "NOT ENFORCED")
@@ -103,11 +112,10 @@ class SqliteDump:
 
     def _set_enforcement(self, schema: TableSchema, names: list[str], state: str) -> None:
         if names:
-            actions = ", ".join(f"ALTER CONSTRAINT {quote_name(each)} {state}" for each in names)
-            self._session.sql(f"ALTER TABLE {quote_name(schema.name)} {actions}")
+            actions = ", ".join(f"ALTER CONSTRAINT {written_name(each)} {state}" for each in names)
+            self._session.sql(f"ALTER TABLE {entry_name(schema)} {actions}")
 
 
 def _created_table(statement: str) -> str | None:
-    cursor = Parser.of(statement, CRESCANDO)
-    is_table = cursor.accept("create table if not exists", "create table")
-    return cursor.relation().name if is_table else None
+    cursor = Cursor.of(requoted(statement), POSTGRES)
+    return cursor.label() if cursor.accept("create table if not exists", "create table") else None

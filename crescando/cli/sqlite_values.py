@@ -1,7 +1,8 @@
-"""Read the INSERT statements of SQLite's dumps, and write their values in the store's dialect."""
+"""Read the INSERT statements of SQLite's dumps, and write their values as PostgreSQL's constants."""
 
 from __future__ import annotations
 
+import math
 import re
 from typing import NamedTuple
 
@@ -10,10 +11,11 @@ from crescando.sql.lexicon import NUMERAL, QUOTED, STRING
 Value = int | float | str | bytes | None
 """A value of one of SQLite's five storage classes."""
 
-NAME = rf"(?:{QUOTED}|\w+)"
+NAME = rf"(?:{QUOTED}|{STRING}|\w++)"
+"""A name, which SQLite also takes from a string."""
 
 _HEAD = re.compile(
-    rf"(?i)(?:insert(?:\s+or\s+\w+)?|replace)\s+into\s+(?P<table>{NAME})\s*"
+    rf"(?i)(?P<verb>insert(?:\s+or\s+\w+)?|replace)\s+into\s+(?P<table>{NAME})\s*"
     rf"(?:\((?P<columns>\s*{NAME}\s*(?:,\s*{NAME}\s*)*)\)\s*)?values\s*\("
 )
 _PART = rf"{STRING}|char\((?:10|13)\)"
@@ -30,17 +32,19 @@ _NUMBER = re.compile(rf"[ \t\r\n]*[-+]?{NUMERAL}[ \t\r\n]*")
 
 
 class Insert(NamedTuple):
-    """An INSERT of constants. `head` and `tail` are the SQL before and after its rows."""
+    """An INSERT of constants, with its names as they are written. `tail` is the SQL after its rows."""
 
+    verb: str
     table: str
     columns: list[str]
     rows: list[list[Value]]
-    head: str
     tail: str
 
     def sql(self) -> str:
-        """Return the statement in the store's dialect."""
-        return self.head + ",".join(f"({','.join(map(literal, row))})" for row in self.rows) + self.tail
+        """Return the statement with PostgreSQL's constants."""
+        columns = f" ({', '.join(self.columns)})" if self.columns else ""
+        rows = ",".join(f"({','.join(map(literal, row))})" for row in self.rows)
+        return f"{self.verb} INTO {self.table}{columns} VALUES {rows}{self.tail}"
 
 
 def read_insert(statement: str) -> Insert | None:
@@ -53,18 +57,23 @@ def read_insert(statement: str) -> Insert | None:
         rows[-1].append(_value(found))
         at = found.end()
         if found["end"] == ")":
-            columns = list(map(folded, re.findall(NAME, head["columns"] or "")))
-            return Insert(folded(head["table"]), columns, rows, head[0][:-1], statement[at:])
+            columns = re.findall(NAME, head["columns"] or "")
+            return Insert(head["verb"], head["table"], columns, rows, statement[at:])
         if found["end"] != ",":
             rows.append([])
     return None
 
 
+def unquoted(name: str) -> str:
+    """Return a name without its quotes."""
+    if name[0] in "\"`'":
+        return name[1:-1].replace(2 * name[0], name[0])
+    return name.removeprefix("[").removesuffix("]")
+
+
 def folded(name: str) -> str:
     """Return a name without its quotes and in lower case, since SQLite ignores case."""
-    if name[0] in "\"`'":
-        return name[1:-1].replace(2 * name[0], name[0]).lower()
-    return name.removeprefix("[").removesuffix("]").lower()
+    return unquoted(name).lower()
 
 
 def as_number(string: str) -> int | float | str:
@@ -83,7 +92,7 @@ def literal(value: Value) -> str:
         return "'" + value.replace("'", "''") + "'"
     if isinstance(value, bytes):
         return f"X'{value.hex()}'"
-    return repr(value).replace("inf", "1e999")
+    return {math.inf: "'Infinity'", -math.inf: "'-Infinity'"}.get(value) or repr(value)
 
 
 def _value(found: re.Match[str]) -> Value:

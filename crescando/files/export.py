@@ -158,9 +158,9 @@ def _stream_of(store: Session, table: str | Table | AnswerStream) -> AnswerStrea
     if isinstance(table, AnswerStream):
         return table
     source = find_source(store, table) if isinstance(table, str) else None
-    if source and source.kind == "view" and store.dialect != NATIVE and source.namespace.database == DATABASE:
+    if source and source.kind == "view" and source.namespace.database == DATABASE:
         return store.stream(f"SELECT * FROM {quoted(source.namespace.schema)}.{quoted(source.local_name)}")
-    # Only the store's dialect takes stored names, which also reach other databases.
+    # The internal form takes a stored name of any database, and returns the values in their stored types.
     name = table.name if isinstance(table, Table) else source.name if source else table
     return store._executors.stream(NATIVE, f"SELECT * FROM {quoted(name)}", (), None)
 

@@ -40,10 +40,8 @@ from crescando.query.execute.running import StatementRun, verified
 from crescando.query.view_changes import following_views
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK
-from crescando.sql.lexer import Scanner
 from crescando.sql.parser import parse, quote_name
-from crescando.sql.printer import quoted
-from crescando.sql.tree import QUERIES, Parsed
+from crescando.sql.tree import Parsed
 
 
 class ViewColumn(NamedTuple):
@@ -153,25 +151,6 @@ def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSch
     for name in sources_of(catalog, views):
         run.dispatcher.before_ddl(name)
     run.check()
-
-
-def view_of_query(query: str, catalog: Catalog) -> TableSchema:
-    """Return the columns and sources of a query, as a view that is not stored."""
-    from crescando.query.describe import describe
-    from crescando.query.execute.analytic.compiler import QueryCompiler
-
-    parsed = parse(query)
-    if parsed.is_explain or parsed.keys or parsed.locks or parsed.tree.key not in QUERIES:
-        raise StatementError("the query must be one SELECT, without parameters or row locks")
-    columns = describe(parsed, catalog)
-    names = [each.name.lower() for each in columns]
-    if repeated := [name for name in names if names.count(name) > 1]:
-        raise StatementError(
-            f"the query has two columns named {repeated[0]!r}; give one of them an alias", sqlstate="42701"
-        )
-    sources = QueryCompiler({}).sources(bind(parsed, catalog, expands_views=False))
-    last = [each for each in Scanner(query).tokens if each.kind != "end" and each.text != ";"][-1]
-    return TableSchema("query", columns, "", view=query[: last.end], view_sources=sources)
 
 
 def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], query: str) -> TableSchema:
@@ -314,11 +293,3 @@ def _dropped(
             raise StatementError(f"{name!r} is a table, not a view; use DROP TABLE", sqlstate="42809")
         views += [catalog[name], *(dependent_views(catalog.values(), name) if cascade else ())]
     return list({each.name: each for each in views}.values())
-
-
-def create_view_statement(view: TableSchema) -> str:
-    """Return the CREATE VIEW for a view, without a semicolon."""
-    columns = ", ".join(
-        quote_name(x.name) + (x.declared and f" DECLARED {quoted(x.declared)}") for x in view.columns
-    )
-    return f"CREATE VIEW {quote_name(view.name)} ({columns}) AS\n{view.view}"

@@ -18,7 +18,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 @pytest.fixture
 def path(tmp_path):
-    with crescando.open(tmp_path / "data", dialect="postgres") as store:
+    with crescando.open(tmp_path / "data") as store:
         store.sql("CREATE TABLE t AS SELECT 1 AS n")
         store.sql("CREATE SEQUENCE s")
     return tmp_path / "data"
@@ -43,7 +43,7 @@ def test_commands_that_read_write_nothing(path, tmp_path):
 
 def test_a_query_with_an_effect_opens_the_store_for_writing(path, capsys):
     for _ in range(2):
-        run(path, "sql", "--csv", "--dialect", "postgres", "SELECT 7 AS a", "SELECT nextval('s') AS b")
+        run(path, "sql", "--csv", "SELECT 7 AS a", "SELECT nextval('s') AS b")
     assert "".join(capsys.readouterr().out.split()) == "a7b1a7b2"
 
 

@@ -1,4 +1,5 @@
 import datetime as dt
+import re
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -89,12 +90,22 @@ def test_pg_dump(store, tmp_path):
 
 
 def test_copy_resolves_names_and_escapes(store, tmp_path):
-    store.sql("CREATE TABLE Notes (Body TEXT)")
-    load(store, tmp_path, "COPY main.NOTES (body) FROM stdin WITH (FORMAT TEXT);\n\\u0041\\101\\v\n\\.\n")
+    store.sql('CREATE TABLE "Notes" ("Body" TEXT)')
+    load(store, tmp_path, "COPY public.NOTES (body) FROM stdin WITH (FORMAT TEXT);\n\\u0041\\101\\v\n\\.\n")
     assert store.sql("SELECT * FROM notes").rows() == [("u0041A\v",)]  # COPY has no Unicode escapes.
     for header, problem in {'"notes" FROM stdin': "notes", "notes FROM stdin CSV": "with options"}.items():
         with pytest.raises(errors.StatementError, match=problem):
             load(store, tmp_path, f"COPY {header};\nx\n\\.\n")
+
+
+def test_copy_follows_the_settings_and_the_transaction_of_its_session(store, tmp_path):
+    script = """CREATE TABLE t (other int); BEGIN; CREATE SCHEMA "A b"; SET search_path = "A b", public;
+        CREATE TABLE t (day date, at timestamptz, n int GENERATED ALWAYS AS (1) STORED);
+        SET DateStyle = 'ISO, DMY'; SET TIME ZONE 'Europe/Berlin';
+        COPY t FROM stdin;\n31/01/2024\t2024-01-31 11:00\n\\.\nCOMMIT;"""
+    load(store, tmp_path, script)
+    moment = dt.datetime(2024, 1, 31, 10, tzinfo=dt.UTC)
+    assert store.sql('SELECT * FROM "A b".t').rows() == [(moment.date(), moment, 1)]
 
 
 def test_sqlite_dump_and_the_schema_command(store, tmp_path, capsys):
@@ -138,7 +149,10 @@ def test_a_dump_that_violates_a_foreign_key_is_reported(store, tmp_path):
         ("DATE", "'2024-02-30'", "string", ["2024-02-30"]),
         ("DATETIME", "1700000050", "int64", [1700000050]),
         ("DATETIME", "'2024-01-31 10:00:00.123456789'", "string", ["2024-01-31 10:00:00.123456789"]),
-        ("TIMESTAMP", "'2024-01-31 10:00'", "timestamp", [dt.datetime(2024, 1, 31, 10, tzinfo=dt.UTC)]),
+        ("TIMESTAMP", "'2024-01-31 10:00'", "timestamp_ntz", [dt.datetime(2024, 1, 31, 10)]),
+        ("TIMESTAMP", "'2024-01-31T11:00+01:00'", "timestamp", [dt.datetime(2024, 1, 31, 10, tzinfo=dt.UTC)]),
+        ("VARCHAR(2)", "'abc'", "string", ["abc"]),
+        ("UUID", "'A-1'", "string", ["A-1"]),
         ("TIME", "'10:00'), ('10:00:00.500'", "time", [dt.time(10), dt.time(10, 0, 0, 500_000)]),
         ("TIME", "'10:00:00.1234567'", "string", ["10:00:00.1234567"]),
         ("JSON", "'5'), ('[1]'", "string", ["5", "[1]"]),
@@ -194,6 +208,58 @@ def test_sqlite_takes_strings_for_names_and_names_for_strings(store, tmp_path):
     assert rows == [(0.1, 'DEFAULT "a"', None), (2.0, "", "x'\"y")]
 
 
+NAMES = """
+CREATE TABLE [Order Line] (
+    Id INTEGER CONSTRAINT PK_Line PRIMARY KEY ASC, `a;b` REAL DEFAULT -1.5,
+    Owner INT, "Key" TEXT DEFAULT none,
+    Paid BOOLEAN DEFAULT 0 CHECK (paid IN (0, 1)), Added TEXT DEFAULT (datetime('now')), -- it's
+    UNIQUE (KEY DESC, "OWNER"), CHECK (CAST("A;B" AS INTEGER) <> 2),
+    FOREIGN KEY (owner) REFERENCES USER (id) ON DELETE CASCADE MATCH SIMPLE
+);
+CREATE TABLE User (ID INTEGER PRIMARY KEY AUTOINCREMENT, Name VARCHAR(2), Grant INT);
+CREATE INDEX ByName ON user (name COLLATE NOCASE DESC, grant + 1) WHERE "NAME" > 'a';
+CREATE UNIQUE INDEX Lowered ON "USER" (lower(NAME));
+CREATE VIEW Totals AS
+    SELECT u.name, count(*), count(l.key), avg(L."id") AS MeanId, CAST(sum("a;b") AS INTEGER) Whole
+    FROM user AS U LEFT JOIN "order line" l ON l.owner = u.id GROUP BY 1;
+CREATE VIEW FirstOne (Who) AS SELECT NAME FROM totals ORDER BY meanid LIMIT 1;
+INSERT INTO user (name) VALUES ('Ada'), ('Bob');
+INSERT INTO [order line] (id, [a;b], owner, key) VALUES (1, 1.75, 1, 'k'), (2, 0, 1, NULL);
+"""
+
+
+def test_a_sqlite_dump_keeps_its_names_and_the_results_of_its_views(store, tmp_path, capsys):
+    load(store, tmp_path, sqlite_dump(NAMES))
+    assert not capsys.readouterr().err
+    assert (store.tables(), store.views()) == (("Order Line", "User"), ("FirstOne", "Totals"))
+    assert store.table("User").schema.constraint_names == ("User_pkey", "Lowered", "ByName")
+    assert store.table("Order Line").schema.key_name == "PK_Line"
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript(f"PRAGMA foreign_keys=ON; {NAMES}")
+        for statement in (
+            'INSERT INTO "Order Line" (Id, "a;b") VALUES (3, 1.9) RETURNING "Key", Paid, length(Added)',
+            'INSERT INTO "Order Line" (Id) VALUES (4) RETURNING "a;b"',
+            "SELECT * FROM Totals ORDER BY 1",
+            "SELECT * FROM FirstOne",
+            'DELETE FROM "User" WHERE ID = 1 RETURNING *',
+            'SELECT Id, Owner FROM "Order Line" ORDER BY 1',
+        ):
+            found, expected = store.sql(statement), database.execute(statement)
+            assert found.rows() == expected.fetchall()
+            if statement.startswith("SELECT"):
+                assert list(found.names) == [each[0] for each in expected.description]
+    with pytest.raises(errors.ConstraintError):
+        store.sql('INSERT INTO "Order Line" (Id, "a;b") VALUES (5, 2.75)')
+
+
+def test_a_script_for_sqlite_can_run_twice(store, tmp_path):
+    script = """PRAGMA foreign_keys=OFF; DROP TABLE IF EXISTS NOTES; CREATE TABLE Notes (Body TEXT);
+        INSERT INTO notes VALUES ('a'); ANALYZE sqlite_schema"""
+    load(store, tmp_path, f"{script}; CREATE INDEX i ON notes (json_extract(body, '$.a'))")
+    load(store, tmp_path, script)
+    assert store.sql('SELECT "Body" FROM "Notes"').rows() == [("a",)]
+
+
 @pytest.mark.parametrize("option", ["--tls", "--client", "--transport"])
 def test_an_address_without_its_scheme_does_not_become_a_directory(tmp_path, capsys, option):
     target = tmp_path / "db1:7401"
@@ -214,7 +280,7 @@ def test_continue_on_error(capsys):
     assert main(["sql", "--csv", "--continue-on-error", script]) == 2
     out, err = capsys.readouterr()
     assert out.split()[-1] == "7"
-    assert "CREATE TRIGGER 'x' is not supported" in err
+    assert "CREATE TRIGGER is not supported" in err
     assert "1 of 2 statements failed" in err
 
 
@@ -291,39 +357,64 @@ def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
         dumps = [subprocess.check_output([*command, *x], text=True, timeout=50) for x in ([], ["--inserts"])]
         expected = [outcome(lambda x: oracle.execute(x).fetchall(), each) for each in PROBES]
     for dump in dumps:
-        with crescando.open(timeout_s=60) as store, store.subsession(dialect="postgres") as session:
+        with crescando.open(timeout_s=60) as store:
             load(store, tmp_path, dump)
-            assert [outcome(lambda x: session.sql(x).rows(), each) for each in PROBES] == expected
+            assert [outcome(lambda x: store.sql(x).rows(), each) for each in PROBES] == expected
         assert not capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("header", "options", "rounded"),
+    ("header", "status"),
     [
-        ("--\r\n-- PostgreSQL database dump\r\n--\r\n", [], "4"),
-        ("SET row_security = off;\nSELECT pg_catalog.set_config('search_path', '', false);\n", [], "4"),
-        ("-- PostgreSQL database dump\n", ["--dialect", "crescando"], "3"),
-        ("SELECT '\n-- PostgreSQL database dump\n';", [], "3"),
-        ("", ["--dialect", "postgres"], "4"),
+        ("--\r\n-- PostgreSQL database dump\r\n--\r\n", 0),
+        ("SET row_security = off;\nSELECT pg_catalog.set_config('search_path', '', false);\n", 0),
+        ("SELECT '\n-- PostgreSQL database dump\n';", 2),
     ],
 )
-def test_the_dialect_of_a_script(header, options, rounded, tmp_path, capsys):
-    query = "SELECT CAST(3.75 AS integer) AS n"
-    (tmp_path / "script.sql").write_text(header + query)
-    assert main(["sql", "--csv", *options, str(tmp_path / "script.sql"), query]) == 0
-    # A dump selects the dialect only for itself.
-    assert capsys.readouterr().out.split()[-3:] == [rounded, "n", "4" if "postgres" in options else "3"]
+def test_only_a_dump_can_name_owners_that_do_not_exist(header, status, tmp_path):
+    change = "ALTER TABLE t OWNER TO ann"
+    (tmp_path / "script.sql").write_text(f"{header}CREATE TABLE t (a int); {change}")
+    assert main(["sql", str(tmp_path / "script.sql")]) == status
+    assert main(["sql", str(tmp_path / "script.sql"), change]) == 2
 
 
-def test_a_dumped_view_that_both_dialects_refuse_has_the_error_of_postgresql(tmp_path, capsys):
-    view = "CREATE VIEW v AS SELECT (now() + '1 mon'::interval) AS a, soundex('x'::text) AS b;"
-    (tmp_path / "dump.sql").write_text(f"--\n-- PostgreSQL database dump\n--\n{view}")
-    assert main(["sql", str(tmp_path / "dump.sql")]) == 2
-    assert "function soundex" in capsys.readouterr().err
+def test_a_dump_loads_without_the_indexes_and_defaults_that_are_refused(store, tmp_path, capsys):
+    script = """-- PostgreSQL database dump
+        CREATE TABLE t (a text DEFAULT soundex('a,b') NOT NULL, b int DEFAULT 7, c text DEFAULT f(1));
+        ALTER TABLE ONLY t ALTER COLUMN a SET DEFAULT soundex('x');
+        CREATE INDEX i ON t USING gin (to_tsvector('english'::regconfig, a));
+        COMMENT ON INDEX i IS 'words';
+        SELECT pg_catalog.setval('absent', 3, true);
+    """
+    load(store, tmp_path, script)
+    assert store.sql("INSERT INTO t (a) VALUES ('') RETURNING *").rows() == [("", 7, None)]
+    assert not store.table("t").schema.column("a").nullable
+    skipped = re.findall(r"warning: skipped (DEFAULT \w+|[a-z ]+)", capsys.readouterr().err)
+    assert skipped == [
+        "DEFAULT soundex",
+        "DEFAULT f",
+        "a default",
+        "an index",
+        "a comment",
+        "a statement on a sequence",
+    ]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE VIEW v AS SELECT soundex('x') AS b",
+        "CREATE TABLE u (a text DEFAULT 'x' CHECK (soundex(a) <> ''))",
+        "CREATE UNIQUE INDEX ON t (soundex(a))",
+    ],
+)
+def test_a_dump_fails_at_a_view_or_constraint_that_is_refused(store, tmp_path, statement):
+    with pytest.raises(errors.StatementError, match="line 2: function soundex"):
+        load(store, tmp_path, f"-- PostgreSQL database dump\nCREATE TABLE t (a text); {statement}")
 
 
 def test_errors_show_their_position_and_hint(capsys):
-    assert main(["sql", "--dialect", "postgres", "SELECT\n\t1 + true"]) == 2
+    assert main(["sql", "SELECT\n\t1 + true"]) == 2
     _, line, caret, hint = capsys.readouterr().err.splitlines()
     assert (line, caret.index("^")) == ("LINE 2:  1 + true", line.index("+"))
     assert hint.startswith("HINT: ")

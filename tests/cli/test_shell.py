@@ -10,6 +10,7 @@ import pytest
 from prompt_toolkit.document import Document
 
 import crescando
+from crescando.cli.interpreter import Interpreter
 from crescando.cli.shell import SqlCompleter
 
 
@@ -37,13 +38,32 @@ def test_completion(entry, expected):
     assert [each.text for each in SqlCompleter(schemas).get_completions(document, None)] == expected
 
 
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ("SELECT * FROM |", ['"Order Lines"', 'app."Notes"', '"user"']),
+        ("SELECT * FROM app.|", ['"Notes"']),
+        ("SELECT bo| FROM app.notes", ['"Body"', "boolean"]),
+        ('SELECT "Order Lines".| FROM "Order Lines", "user"', ['"Qty"']),
+    ],
+)
+def test_completion_quotes_what_would_fold_or_is_reserved(entry, expected):
+    with crescando.open() as store:
+        store.sql("CREATE SCHEMA app")
+        for table in '"Order Lines" ("Qty" int)', 'app."Notes" ("Body" text)', '"user" (bonus int)':
+            store.sql(f"CREATE TABLE {table}")
+        completer = SqlCompleter(Interpreter(store).schemas())
+    document = Document(entry.replace("|", ""), entry.index("|"))
+    assert [each.text for each in completer.get_completions(document, None)] == expected
+
+
 # Makes the pseudo-terminal the controlling terminal, so that Ctrl-C raises SIGINT.
 START = """
 import os, signal, sys
 os.login_tty(0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
 from crescando.cli.main import main
-sys.exit(main(["shell", *sys.argv[1:]]))
+sys.exit(main(["shell"]))
 """
 
 
@@ -51,12 +71,12 @@ PROMPT = "\x1b[?2004h"  # Bracketed paste is enabled once per prompt.
 
 
 @contextmanager
-def shell_in_terminal(history, *options, setup=""):
+def shell_in_terminal(history, setup=""):
     terminal, child = pty.openpty()
     unread = bytearray()
     variables = {"TERM": "xterm", "PROMPT_TOOLKIT_NO_CPR": "1", "CRESCANDO_KERNELS": "numpy"}
     shell = subprocess.Popen(
-        [sys.executable, "-c", setup + START, *options],
+        [sys.executable, "-c", setup + START],
         stdin=child,
         stdout=child,
         stderr=child,
@@ -121,9 +141,8 @@ Branch.step = lambda self: step(self) and False
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [(), ("--dialect", "postgres")], ids=["native", "postgres"])
-def test_a_large_statement_shows_its_progress_until_it_is_cancelled(tmp_path, options):
-    with shell_in_terminal(tmp_path / "history", *options, setup=NEVER_READY) as press:
+def test_a_large_statement_shows_its_progress_until_it_is_cancelled(tmp_path):
+    with shell_in_terminal(tmp_path / "history", setup=NEVER_READY) as press:
         press("", PROMPT)
         press("CREATE TABLE t (id INT PRIMARY KEY, n INT);\r", "OK", PROMPT)
         press("INSERT INTO t VALUES (1, 4000), (2, 321);\r", "2 rows affected", PROMPT)

@@ -144,7 +144,7 @@ def test_json_is_strict_for_every_type_and_repeated_names(cli):
         "TIMESTAMP '2024-01-02 03:04:05'",
         "CAST('NaN' AS DOUBLE)",
         "CAST('-Infinity' AS DOUBLE)",
-        "x'00ff'",
+        r"'\x00ff'::bytea",
         "NULL",
     ]
     query = f"SELECT {', '.join(f'{item} AS a' for item in items)}, id AS a_2 FROM t WHERE id = "
@@ -174,6 +174,56 @@ def test_schema_recreates_the_tables(cli):
     assert cli("sql", "--db", "new", cli("sql", "--db", "old", ".schema")[1]) == (0, "OK\n" * 3, "")
     with crescando.open("new") as store:
         assert Interpreter(store).schemas() == schemas
+
+
+OBJECTS = """
+CREATE SCHEMA "My App";
+CREATE TYPE "My App".mood AS ENUM ('sad', 'it''s');
+CREATE SEQUENCE "Q" AS integer START 5 INCREMENT 5 MAXVALUE 1000 CYCLE;
+CREATE DOMAIN positive AS int DEFAULT nextval('"Q"') NOT NULL CHECK (VALUE > 0);
+CREATE TABLE "My App"."User" (
+    "Id" serial PRIMARY KEY, code char(3) DEFAULT 'a', u uuid, m "My App".mood[], p positive, n numeric,
+    at timestamp(3) DEFAULT now(), half int GENERATED ALWAYS AS ((n / 2)::int) STORED CHECK (half <> 9),
+    down bigint GENERATED ALWAYS AS IDENTITY (INCREMENT -2 MINVALUE -100)
+);
+CREATE TABLE a (id int REFERENCES "My App"."User", next int DEFAULT nextval('"My App"."User_Id_seq"'));
+CREATE UNIQUE INDEX "By code" ON "My App"."User" (lower(code) DESC) WHERE n > 1;
+CREATE SEQUENCE owned OWNED BY a.id;
+CREATE VIEW z AS SELECT "Id", half, code, p, down FROM "My App"."User" ORDER BY n LIMIT 1;
+CREATE VIEW "My App"."A" AS SELECT *, half + 1 AS "More" FROM z;
+"""
+
+
+def test_schema_recreates_types_sequences_and_views_in_any_schema(cli):
+    script = cli("sql", "--csv", OBJECTS, "CREATE TEMP TABLE scratch (a int)", ".schema")[1]
+    assert cli("sql", "--csv", script, ".schema")[1] == script
+    assert "ALTER SEQUENCE owned OWNED BY a.id;" in script
+    assert "scratch" not in script
+    probe = 'INSERT INTO "My App"."User" (n) VALUES (NULL), (5.0); SELECT * FROM "My App"."A"'
+    expected = [{"Id": 2, "half": 3, "code": "a  ", "p": 10, "down": -3, "More": 4}]
+    assert [json.loads(cli("sql", "--json", each, probe)[1]) for each in (OBJECTS, script)] == [expected] * 2
+
+
+def test_schema_translates_the_definitions_of_the_table_api(cli):
+    column = crescando.ColumnDef("S", crescando.DataType.STRING, declared="varchar(2)", default="'abc'")
+    check = crescando.Check("""concat("S", 'x') <> 'x'""")
+    with crescando.open("old") as store:
+        store.create_table(crescando.TableSchema("T", (column,), "", constraints=(check,)))
+    script = cli("sql", "--db", "old", ".schema t")[1]
+    assert "text /* character varying(2), not enforced */" in script
+    inserts = "INSERT INTO t VALUES (DEFAULT), (NULL)", "INSERT INTO t VALUES ('')"
+    status, _, err = cli("sql", script, *inserts)
+    assert (status, "statement 3 " in err, "check" in err) == (2, True, True)
+
+
+def test_a_transaction_lists_its_own_tables(cli):
+    out = cli("sql", "--csv", "BEGIN; CREATE TABLE t (a int)", ".tables", "ROLLBACK", ".tables")[1]
+    assert out.replace('"', "").split() == ["name", "t", "name"]
+
+
+def test_names_in_backticks_and_brackets_can_hold_semicolons_and_quotes():
+    statements = ["SELECT `a;b`, [it's] FROM t", "SELECT a[1], ARRAY[';'], $x$;$x$, a$b$", "SELECT 2"]
+    assert [each for _, each in split_commands(";".join(statements))] == statements
 
 
 @pytest.mark.parametrize("flags", [[], ["--csv", "--raw"], ["--json"]])
@@ -281,7 +331,7 @@ def test_comments_nest(cli):
     assert not is_ready("/* a /* b */ SELECT 1;")
     status, _, err = cli("sql", stdin=f"{SETUP} /* a /* b */ DELETE FROM t;".encode())
     assert status == 2
-    assert "no closing */" in err
+    assert "unterminated /* comment" in err
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ def test_parquet_strings_keep_their_values(tmp_path, monkeypatch, encoding):
 
 def test_only_the_entries_in_use_must_suit_the_column():
     codes = pa.DictionaryArray.from_arrays(pa.array([0, 1, None, 2], pa.int32()), ["too long", "ab", "ab"])
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (k int PRIMARY KEY, code varchar(2))")
         store.table("t").insert({"k": [1, 2, 3], "code": codes[1:]}).result()
         with pytest.raises(CrescandoError, match="too long"):

@@ -35,7 +35,7 @@ def extension(name):
     ("values", "kind", "stored"),
     [
         (pa.array([-1], pa.timestamp("ns")), "timestamp_ntz", LAST),
-        (pa.array([-1], pa.timestamp("ns", "Asia/Tokyo")), "timestamp", LAST.replace(tzinfo=dt.UTC)),
+        (pa.array([-1], pa.timestamp("ns", "Asia/Tokyo")), "timestamptz", LAST.replace(tzinfo=dt.UTC)),
         (pa.array([1 - 2**63], pa.timestamp("ns")), "datetime", dt.datetime(1677, 9, 21, 0, 12, 43, 145_224)),
         (pa.array([1_999], pa.time64("ns")), "time", dt.time(microsecond=1)),
         (pa.array([-1_999], pa.duration("ns")), "interval", dt.timedelta(microseconds=-1)),

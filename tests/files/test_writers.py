@@ -425,7 +425,7 @@ def test_pg_dump_refused(store, tmp_path, postgres, value, cause):
 
 def test_planted_narrow_float_is_found(store, tmp_path, monkeypatch):
     def narrow(declared, affinity):
-        return {"REAL": lambda value: True} if declared == "NUMERIC(9,2)" else {}
+        return {crescando.DataType.FLOAT32: lambda value: True} if declared == "NUMERIC(9,2)" else {}
 
     monkeypatch.setattr("crescando.cli.sqlite_types._suggested_types", narrow)
     found = differences(store, "t", load_sqlite(store, tmp_path, "iterdump", 0))

@@ -109,7 +109,7 @@ def test_calls_continue_through_failures_and_ring_changes(package, link, tmp_pat
         has_restarted = any(each.incarnation == 2 for each in config.storages)
         return has_restarted and not config.changes and config.storages.issuperset(config.ring.processes)
 
-    with launched(tmp_path / "cluster", CLUSTER, dialect="postgres") as store, ThreadPoolExecutor(5) as pool:
+    with launched(tmp_path / "cluster", CLUSTER) as store, ThreadPoolExecutor(5) as pool:
         monkeypatch.chdir(tmp_path / "cluster")
         filled(store).sql("CREATE TABLE counter (id int PRIMARY KEY, n bigint)")
         store.sql("INSERT INTO counter VALUES (1, 0)")

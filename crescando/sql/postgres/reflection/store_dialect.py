@@ -1,4 +1,4 @@
-"""Translates stored SQL that has no original: that of the store's dialect, the table API and version 0.2.0.
+"""Translates stored SQL that has no original: that of the table API and of earlier releases.
 
 Each node is rewritten while PostgreSQL's binder types it. What has no equivalent is wrapped in a call of
 `UNTRANSLATED`, which exists nowhere, so that a restore fails instead of changing its meaning.
@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from crescando.catalog.constraints import ViewSource
 from crescando.catalog.sequences import find_sequence
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import StatementError
@@ -21,13 +22,14 @@ from crescando.sql.constant import Numeral
 from crescando.sql.parser import parse
 from crescando.sql.postgres.defaults import parse_stored
 from crescando.sql.postgres.deparse import expression_template, query_template
+from crescando.sql.postgres.deparse.queries import Deparser
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.reflection import equivalents
 from crescando.sql.postgres.reflection.equivalents import NoEquivalentError, Operand
 from crescando.sql.postgres.scope import BoundQuery, Stars, columns_of
-from crescando.sql.postgres.types import TEXT, UNKNOWN, type_of
+from crescando.sql.postgres.types import NUMERIC, TEXT, UNKNOWN, VARDECIMAL, type_of
 from crescando.sql.postgres.values import Value
 from crescando.sql.printer import quoted
 from crescando.sql.search_path import SearchPath
@@ -49,6 +51,27 @@ def translated_view(view: TableSchema, schemas: Mapping[str, TableSchema]) -> st
         return query_template(tree, _Translator(tree, view, visible))
 
     return _attempt(translate, view) or f" SELECT * FROM {_untranslated(view.view)}"
+
+
+def translated_query(name: str, tree: Node, schemas: Mapping[str, TableSchema]) -> TableSchema | None:
+    """Return a view with the columns and the original of a query, or None if that has no equivalent.
+
+    The view is not stored. It serves to translate a script in which later views use it.
+    """
+    sources = tuple(ViewSource(each, (), ()) for each in schemas)
+    view, columns = TableSchema(name, (), "", view=name, view_sources=sources), list[ColumnDef]()
+
+    def translate() -> str:
+        translator = _Translator(tree, view, schemas)
+        _, outputs = translator.query(tree).finished()
+        for each in outputs:
+            kind = VARDECIMAL if each.type == NUMERIC else each.type
+            columns.append(ColumnDef(each.name, kind.data_type))
+        return Deparser(translator).query(tree)
+
+    if not (template := _attempt(translate, view)):
+        return None
+    return replace(view, columns=tuple(columns), originals=(("", "", template),))
 
 
 def translated_expression(
