@@ -6,14 +6,19 @@ Names and values are PostgreSQL's. The rows exist only in the client; these tabl
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.constraints import Check, ForeignKey, Unique
 from crescando.catalog.names import PUBLIC, Namespace, local_name_of, namespace_of
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.schema import ColumnDef, DataType, TableSchema
 
+if TYPE_CHECKING:
+    from crescando.sql.postgres.reflection import Definitions
+
 NAME = "information_schema"
+SQL_COLUMNS = frozenset(("view_definition", "column_default", "generation_expression"))
+"""The columns that show a definition. `table_rows` omits them, since their reflection is expensive."""
 
 Catalog = Mapping[str, TableSchema]
 Row = dict[str, Any]
@@ -73,7 +78,6 @@ def _tables(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
 def _views(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
     if table.view:
         yield {
-            "view_definition": table.view,
             "check_option": "NONE",
             "is_updatable": "NO",
             "is_insertable_into": "NO",
@@ -85,11 +89,9 @@ def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
         row = {
             "column_name": column.name,
             "ordinal_position": position,
-            "column_default": column.default or None,
             "is_nullable": yes(column.nullable),
             "is_identity": yes(column.identity),
             "is_generated": "ALWAYS" if column.generated else "NEVER",
-            "generation_expression": column.generated or None,
             "is_updatable": yes(not (table.view or table.followed)),
         }
         if identity := column.identity:
@@ -220,10 +222,24 @@ def is_system_table(schema: TableSchema) -> bool:
     return schema.id < -1
 
 
-def rows_of(name: str, catalog: Catalog) -> list[Row]:
-    """Return the rows of one of `TABLES`, in the order of table names."""
-    tables = (catalog[each] for each in sorted(catalog) if catalog[each].is_listed)
-    return [row for table in tables for row in table_rows(name, table, catalog)]
+def rows_of(name: str, catalog: Catalog, definitions: Definitions | None = None) -> list[Row]:
+    """Return the rows of one of `TABLES`, in the order of table names. `definitions` adds `SQL_COLUMNS`."""
+    rows: list[Row] = []
+    for table in (catalog[each] for each in sorted(catalog) if catalog[each].is_listed):
+        own = table_rows(name, table, catalog)
+        rows += (row | _sql_of(row, table, definitions) for row in own) if definitions else own
+    return rows
+
+
+def _sql_of(row: Row, table: TableSchema, definitions: Definitions) -> Row:
+    """Return the `SQL_COLUMNS` of a row that describes a view or a column."""
+    if "column_name" not in row:
+        return {"view_definition": definitions.view(table)}
+    column = table.column(row["column_name"])
+    if not (column.default or column.generated):
+        return {}
+    name = "generation_expression" if column.generated else "column_default"
+    return {name: definitions.default(table, column) or None}
 
 
 def table_rows(name: str, table: TableSchema, catalog: Catalog) -> list[Row]:

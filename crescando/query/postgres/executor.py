@@ -43,7 +43,7 @@ from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.errors import classified
 from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
 from crescando.query.postgres.markers import Numbered, numbered
-from crescando.query.postgres.parameters import Parameters
+from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
@@ -54,6 +54,7 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.parser.reuse import REUSE
+from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
@@ -98,16 +99,18 @@ class _Bound(NamedTuple):
     values: Any
 
 
-def _bound(translated: Translated, parameters: Parameters) -> _Bound:
-    values = parameters.read_as(translated.parameter_oids)
+def _bound(translated: Translated, parameters: Parameters, explain: Explain) -> _Bound:
+    values = parameters.read_as(translated.parameter_oids, explain)
     return _Bound(translated, translated.source_for(values), translated.bind(values))
 
 
-def _batches(translated: Translated, sets: Sequence[Parameters]) -> list[tuple[Source, list[Any]]]:
+def _batches(
+    translated: Translated, sets: Sequence[Parameters], explain: Explain
+) -> list[tuple[Source, list[Any]]]:
     """Return the statements for sets of parameters of the same types, each with the values that it takes."""
     if takes_values(translated, sets[0]):
         return [(translated.source, [each.values for each in sets])]
-    bound = (_bound(translated, each) for each in sets)
+    bound = (_bound(translated, each, explain) for each in sets)
     return [(source, [x.values for x in group]) for source, group in groupby(bound, attrgetter("source"))]
 
 
@@ -146,7 +149,13 @@ class _Dialect:
             translated = self.translate_without_values(text, (), catalog)
         if translated.kind == "other":
             raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql")
-        return _bound(translated, parameters)
+        return _bound(translated, parameters, partial(self.explain, text, parameters.oids, catalog))
+
+    def explain(
+        self, text: str, oids: Sequence[int], catalog: Catalog, error: PostgresError, index: int
+    ) -> None:
+        """Name an invalid parameter in its error, and the column that it is assigned to."""
+        Diagnosis(numbered(text).text, self._visible.of(catalog), oids).explain_parameter(error, index)
 
 
 class PostgresExecutor:
@@ -156,6 +165,11 @@ class PostgresExecutor:
         self._executor, self._home = executor, executor.dispatcher.home
         shared = executor.dispatcher.root.shared
         self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
+
+    @property
+    def clock(self) -> Clock:
+        """The time zone and the search path that the next statement would see."""
+        return self._dialect.clocks.of(self._executor.dispatcher)
 
     def _clock(self, text: str) -> Clock:
         clocks, dispatcher = self._dialect.clocks, self._executor.dispatcher
@@ -409,7 +423,8 @@ class PostgresExecutor:
         translated = None if sets else self._dialect.translate_without_values(text, (), catalog)
         for _, (first, *others) in groupby(sets, attrgetter("oids", "are_named")):
             translated = self._dialect.bind(text, first, catalog).translated
-            batches += _batches(translated, [first, *others])
+            explain = partial(self._dialect.explain, text, first.oids, catalog)
+            batches += _batches(translated, [first, *others], explain)
         assert translated is not None
         run.planned_for, run.text = translated.used, text
         if len(batches) <= 1:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, cast
 
@@ -21,6 +21,9 @@ from crescando.query.postgres.markers import numbered
 from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical, series_values
 from crescando.sql.postgres import inputs, oids
 from crescando.sql.postgres.fields import oid_of
+
+Explain = Callable[[PostgresError, int], None]
+"""Adds the context to the error of a parameter, given its index."""
 
 _NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC)
 _OIDS = {bool: oids.BOOL, float: oids.FLOAT8, bytes: oids.BYTEA, dt.date: oids.DATE}
@@ -61,15 +64,20 @@ class Parameters(Struct, gc=False):
                 return [cls(kinds, values, are_named) for values in zip(*columns, strict=True)]
         return [cls.of(text, each) for each in sets]
 
-    def read_as(self, inferred: Sequence[int]) -> list[Any]:
+    def read_as(self, inferred: Sequence[int], explain: Explain | None = None) -> list[Any]:
         """Return the values, with those of unknown type parsed as the types that the statement requires."""
         if len(inferred) > len(self.values):
             message = f"there is no value for parameter ${len(self.values) + 1}; pass one per parameter"
             raise PostgresError("42P02", message)
-        return [
-            value if given else _parsed(value, oid)
-            for value, given, oid in zip(self.values, self.oids, inferred, strict=True)
-        ]
+        values: list[Any] = []
+        try:
+            for value, given, oid in zip(self.values, self.oids, inferred, strict=True):
+                values.append(value if given else _parsed(value, oid))
+        except PostgresError as error:
+            if explain is not None:
+                explain(error, len(values))
+            raise
+        return values
 
 
 def _typed_column(values: Sequence[Any]) -> tuple[int | None, Sequence[Any]]:

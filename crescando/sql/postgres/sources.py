@@ -194,6 +194,8 @@ class Sources(CallBinder, ABC):
         names = [each.name for each in node.args["alias"].columns] if node.alias else []
         added = self.scope.add(alias, renamed(columns, names) if names else columns)
         label = self.scope.labels[alias]
+        if alias != name:
+            self.scope.aliases[name] = alias
         for level in self.scope.levels():
             if level.n_added and columns is level.queries.get(level.recursive):
                 self.scope.carried = added[-level.n_added :]

@@ -150,7 +150,8 @@ def scalar(value: Value) -> Value:
         row: Value = rules.CASTS.apply("record", value, RECORD)
         return row
     if value.type.category == "bit":
-        raise unsupported(f"a value of type {value.type} in this place")
+        hint = r"Write bytes as in '\x00ff'::bytea."
+        raise unsupported(f"a value of type {value.type} in this place", hint)
     if value.type != UNKNOWN:
         return value
     return replace(converted(value, TEXT), name=value.name, meaning=meanings.typed(value.meaning))

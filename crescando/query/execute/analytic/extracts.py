@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.names import DATABASE
 from crescando.client.bulk.pin import bind_read, pin, read_part
@@ -31,9 +31,12 @@ from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns
 from crescando.query.execute.plans import RequestBuilder
 from crescando.schema import TableSchema
-from crescando.sql.information_schema import TABLES, rows_of
+from crescando.sql.information_schema import SQL_COLUMNS, TABLES, rows_of
 from crescando.sql.routines import SystemSession
 from crescando.types import Position
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.reflection import Definitions
 
 LEASE_S = 60.0
 """Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
@@ -76,11 +79,18 @@ def system_columns(
     own = schema.name.partition(".")[2]
     if session and schema is not TABLES.get(own):
         return session_columns(session, schema, names, where)
-    rows = rows_of(
-        own,
-        {name: x for name, x in catalog.items() if x.namespace.database == DATABASE and not x.temporary_of},
-    )
+    visible = {
+        name: x for name, x in catalog.items() if x.namespace.database == DATABASE and not x.temporary_of
+    }
+    rows = rows_of(own, visible, None if SQL_COLUMNS.isdisjoint(names) else _definitions(visible))
     return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
+
+
+def _definitions(catalog: Catalog) -> Definitions:
+    from crescando.query.ddl.rendering import entry_name
+    from crescando.sql.postgres.reflection import Definitions
+
+    return Definitions(catalog, entry_name)
 
 
 @dataclass(frozen=True, eq=False)
