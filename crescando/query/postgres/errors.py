@@ -17,6 +17,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
     UnknownTableError,
+    ValueTooLongError,
     nearest_name,
     with_caret,
 )
@@ -63,6 +64,22 @@ class PostgresValueError(PostgresTypeError, DataError):
     """A literal or parameter is not valid for its type."""
 
 
+class PostgresTooLongError(_ClassifiedError, ValueTooLongError):
+    """A literal exceeds the length of its column."""
+
+    kind, key, affected, rejected = "check", (), 0, 1
+
+    @property
+    def columns(self) -> tuple[str, ...]:  # type: ignore[override]
+        """The column that the literal is assigned to, if it is known."""
+        return (self.column,) if self.column else ()
+
+    @property
+    def cause(self) -> str:  # type: ignore[override]
+        """The message without its location."""
+        return self.message
+
+
 class PostgresSignatureError(PostgresTypeError, PostgresSqlError):
     """No function or operator matches a call. Its name may be wrong, or the types of its arguments."""
 
@@ -71,6 +88,7 @@ _CLASSES: dict[str, type[_ClassifiedError]] = {
     "0A": PostgresNotSupportedError,
     "21": PostgresSqlError,
     "22": PostgresValueError,
+    "22001": PostgresTooLongError,
     "3F": PostgresNotSupportedError,
     "42": PostgresSqlError,
     "42804": PostgresTypeError,

@@ -47,7 +47,7 @@ from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
@@ -58,6 +58,7 @@ from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
+from crescando.sql.postgres.types import BY_OID
 from crescando.sql.search_path import TEMPORARY
 from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -89,6 +90,11 @@ def command_of(text: str) -> Control | SetClock | str | None:
 
 def _may_create_temporary(text: str) -> bool:
     return "temp" in (lower := text.lower()) and _TEMPORARY.search(lower) is not None
+
+
+def _array_type(oid: int) -> DataType | None:
+    kind = BY_OID.get(oid)
+    return kind.data_type if kind and kind.is_array else None
 
 
 class _Bound(NamedTuple):
@@ -359,8 +365,9 @@ class PostgresExecutor:
         stored = self._executor.describe(translated.source, types)
         # A numeric or an array has no fixed type in the store, which infers one from the other operand.
         inferred, columns = dict(enumerate(stored.parameters)), stored.columns if translated.outputs else ()
+        arrays = map(_array_type, translated.parameter_oids)
         return Description(
-            tuple(kind or inferred.get(n) for n, kind in enumerate(types)),
+            tuple(types[n] or inferred.get(n) or array for n, array in enumerate(arrays)),
             tuple(replace(x, name=y.name) for x, y in zip(columns, translated.outputs, strict=True)),
         )
 
