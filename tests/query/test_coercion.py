@@ -17,7 +17,7 @@ def store():
     with crescando.open() as opened:
         opened.sql(
             "CREATE TABLE t (id INT PRIMARY KEY, b BOOLEAN, i INT, f DOUBLE, m DECIMAL(5,2), s TEXT, "
-            "raw BYTEA, d DATE, at TIMESTAMP, ntz DATETIME)"
+            "raw BYTEA, d DATE, at TIMESTAMPTZ, ntz DATETIME)"
         )
         yield opened
 
@@ -38,12 +38,13 @@ def store():
         ("raw", "\\x", b""),
         ("raw", "a\\000\\\\", b"a\0\\"),
         ("d", "1962/2/18", dt.date(1962, 2, 18)),
+        ("d", "2/3/2020", dt.date(2020, 2, 3)),
         ("d", "1996-07-04 23:00:00.000-05", dt.date(1996, 7, 4)),
         ("at", "1962/2/18", dt.datetime(1962, 2, 18, tzinfo=dt.UTC)),
         ("at", "2006-02-15 05:34:33+01", AWARE),
         ("at", "2006-2-15 4:34:33.0000000 UTC", AWARE),
         ("at", NAIVE, AWARE),
-        ("ntz", "2006-02-15 04:34:33+00", NAIVE),
+        ("ntz", "2006-02-15 04:34:33+01", NAIVE),
     ],
 )
 def test_stored_values(store, column, value, stored):
@@ -73,14 +74,21 @@ def test_stored_values(store, column, value, stored):
         ("m", "NaN"),
         ("raw", "\\x0"),
         ("raw", "a\\b"),
-        ("d", "2/3/2020"),
         ("d", "2021/2/29"),
-        ("ntz", "2006-02-15 04:34:33+01"),
     ],
 )
 def test_refused_strings(store, column, value):
-    with pytest.raises(errors.TypeMismatchError, match=f"column '{column}'"):
-        store.sql(f"INSERT INTO t (id, {column}) VALUES (99, ?)", (value,))
+    insert = f"INSERT INTO t (id, {column}) VALUES (99, ?)"
+    for write in (
+        lambda: store.sql(insert.replace("?", f"'{value}'")),
+        lambda: store.sql(insert, (value,)),
+        lambda: store.sql_nowait(insert, (value,)).result(),
+        lambda: store.sql_many(insert, [(None,), (value,)]),
+        lambda: store.sql(f"UPDATE t SET {column} = :value", {"value": value}),
+    ):
+        with pytest.raises(errors.TypeMismatchError, match=f"column .{column}.") as caught:
+            write()
+        assert caught.value.column == column
 
 
 @pytest.mark.parametrize(

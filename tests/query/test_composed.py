@@ -29,8 +29,8 @@ def oracle():
         yield connection
 
 
-@quick_cases("own dialect")
-@pytest.mark.parametrize("seed", [5, 3], ids=["PostgreSQL's dialect on three storages", "own dialect"])
+@quick_cases("three storages")
+@pytest.mark.parametrize("seed", [5, 0], ids=["three storages", "one storage"])
 def test_all_executors_agree(oracle, seed):
     counts = Counter()
 
@@ -67,7 +67,7 @@ def test_a_wrong_rewrite_is_found(oracle, monkeypatch):
 
 
 def test_a_random_write_that_returns_other_rows_is_found(oracle):
-    statements = (Statements(Random(n), "postgres", {}).statement("random_write") for n in range(100))
+    statements = (Statements(Random(n), {}).statement("random_write") for n in range(100))
     statement = next(each for each in statements if "WHERE id IN" in each.template)
     with Comparison(oracle, 0) as comparison:
         outcomes = comparison.outcomes(statement, statement.template, statement.template, None)

@@ -17,6 +17,7 @@ from crescando.errors import (
 
 VALUES = {"bool": True, "string": "a", "date": dt.date(2020, 1, 1), "decimal(9,2)": Decimal("1.25")}
 VALUES |= {"timestamp": dt.datetime(2020, 1, 1, tzinfo=dt.UTC), "float64": 2.5}
+VALUES["int16"] = "1"  # An int would be an int32.
 
 
 @pytest.fixture(scope="module")
@@ -24,7 +25,7 @@ def store():
     with crescando.open() as store:
         store.sql(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, n SMALLINT, big BIGINT, name VARCHAR(20), "
-            "price DECIMAL(9,2), day DATE, at TIMESTAMP, ok BOOLEAN)"
+            "price DECIMAL(9,2), day DATE, at TIMESTAMPTZ, ok BOOLEAN)"
         )
         store.sql("CREATE TABLE u (id BIGINT PRIMARY KEY, t_id INTEGER, weight DOUBLE)")
         store.sql("CREATE VIEW v AS SELECT id, name FROM t")
@@ -35,19 +36,19 @@ def store():
     ("text", "expected"),
     [
         ("SELECT * FROM t WHERE id = $1 AND $2 < day", "int32 date"),
-        ("SELECT n + $1 FROM t WHERE n IN ($2, 3) AND at BETWEEN $3 AND $3", "int16 int16 timestamp"),
+        ("SELECT n + $1 FROM t WHERE n IN ($2, 3) AND at BETWEEN $3 AND $3", "int16 int32 timestamp"),
         ("SELECT name FROM v WHERE name LIKE $1 ORDER BY id LIMIT $2 OFFSET $3", "string int64 int64"),
-        ("SELECT $1::bigint, CAST($2 AS date), $3 + 1, $4", "int64 date int32 ?"),
+        ("SELECT $1::bigint, CAST($2 AS date), $3 + 1, $4", "int64 date int32 string"),
         ("SELECT substr(name, $1), coalesce($2, big), $3 || name FROM t", "int32 int64 string"),
         ("SELECT CASE WHEN $1 THEN $2 ELSE n END FROM t WHERE $3 OR NOT $4", "bool int16 bool bool"),
-        ("SELECT id FROM t WHERE id = $1 + $2 AND length(name) > $3", "int32 int32 int64"),
+        ("SELECT id FROM t WHERE id = $1 + $2::int AND length(name) > $3", "int32 int32 int32"),
         ("SELECT id FROM t WHERE $1 IS NULL OR price = $1", "decimal(9,2)"),
-        ("SELECT id FROM t WHERE day + $1 > $2 AND at > $3 - INTERVAL '1 day'", "int32 date timestamp"),
+        ("SELECT id FROM t WHERE day + $1::int > $2 AND at - INTERVAL '1 day' > $3", "int32 date timestamp"),
         ("SELECT t.id FROM t JOIN u ON u.t_id = t.id AND weight > $1 WHERE u.id = $2", "float64 int64"),
         ("SELECT n, sum(price), avg(big) FROM t GROUP BY n HAVING count(*) > $1", "int64"),
         ("SELECT id FROM t WHERE $1 IN (SELECT t_id FROM u WHERE u.id = big + $2)", "int32 int64"),
         ("WITH w AS (SELECT n AS m FROM t) SELECT m FROM w WHERE m = $1 UNION SELECT $2", "int16 int16"),
-        ("SELECT lag(n, $1) OVER (ORDER BY id) FROM t WHERE (id, name) > ($2, $3)", "int64 int32 string"),
+        ("SELECT lag(n, $1) OVER (ORDER BY id) FROM t WHERE (id, name) > ($2, $3)", "int32 int32 string"),
         ("INSERT INTO u VALUES ($1, $2, $3), (1 + $4, NULL, DEFAULT)", "int64 int32 float64 int32"),
         ("INSERT INTO t (name, id) VALUES (upper($1), $2) RETURNING name, id + $3", "string int32 int32"),
         ("INSERT INTO u (id, weight) SELECT big, $1 FROM t WHERE n = $2", "float64 int16"),
@@ -64,11 +65,11 @@ def store():
 )
 def test_parameters_are_inferred_and_columns_match_the_result(store, text, expected):
     described = store.describe(text)
-    names = [each.value if each else "?" for each in described.parameters]
+    names = [each.value for each in described.parameters]
     assert " ".join(names) == expected
     with store.subsession() as session:
         session.sql("BEGIN")
-        result = session.sql(text, [VALUES.get(each, "a" if each == "?" else 1) for each in names])
+        result = session.sql(text, [VALUES.get(each, 1) for each in names])
     answer = result if isinstance(result, crescando.Answer) else result.returned
     columns = [] if answer is None else list(zip(answer.names, answer.types, strict=True))
     assert [(each.name, each.type) for each in described.columns] == columns
@@ -82,6 +83,14 @@ def test_given_types_take_precedence(store):
     assert named.parameters == (DataType.BOOL, DataType.INT32)
     with pytest.raises(StatementError, match="must be a DataType"):
         store.describe("SELECT $1", ["int32"])
+
+
+@pytest.mark.parametrize("text", ["SELECT a FROM lists WHERE a = ?", "INSERT INTO lists VALUES (?)"])
+def test_an_array_parameter_has_the_type_of_its_column(store, text):
+    store.sql("CREATE TABLE lists (a int[])")
+    described = store.describe(text)
+    store.sql("DROP TABLE lists")
+    assert [each.value for each in described.parameters] == ["int32[]"]
 
 
 def test_plain_columns_keep_their_declared_type(store):
@@ -103,7 +112,7 @@ def test_nothing_is_executed(store, text):
         ("UPDATE t SET nothing = $1", UnknownColumnError),
         ("UPDATE t SET n = day WHERE id = $1", TypeMismatchError),
         ("DELETE FROM nowhere", UnknownTableError),
-        ("INSERT INTO u VALUES ($1)", SqlError),
+        ("INSERT INTO u VALUES ($1, 2, 3, 4)", SqlError),
     ],
 )
 def test_an_invalid_statement_raises_its_error(store, text, error):

@@ -8,10 +8,11 @@ import pytest
 
 import crescando
 from crescando import col, lit
-from crescando.errors import ReadFailedError, TypeMismatchError
+from crescando.errors import TypeMismatchError
 from crescando.expressions.parser import parse_output
 from tests.scale import quick_cover
 from tests.sql.paths import BOTH_PATHS, in_duckdb
+from tests.stored_sql import stored_sql
 
 LITERALS = "3", "3.0", "3.00", "3e0", "3.0000000000000001", "0.0", "0e0", "-0e0"
 VALUES = 1, 1.0, Decimal("1"), Decimal("1.0"), Decimal("1.00"), 0, 0.0, -0.0, float("nan")
@@ -54,8 +55,8 @@ def test_an_output_does_not_depend_on_a_similar_one(store, run, query, output):
         assert repr(list(together[::step])) == repr(alone)
 
 
-def test_a_key_may_be_selected_in_another_spelling_and_keeps_that_type(store):
-    found = store.sql("SELECT amount * 3.0, amount * 3.00, count(*) FROM t GROUP BY amount * 3e0")
+def test_a_key_of_a_stored_view_may_be_selected_in_another_spelling_and_keeps_that_type(store):
+    found = stored_sql(store, "SELECT amount * 3.0, amount * 3.00, count(*) FROM t GROUP BY amount * 3e0")
 
     assert repr(found.rows()) == repr([(Decimal("0.300"), Decimal("0.3000"), 2)])
 
@@ -76,9 +77,9 @@ def test_duckdb_takes_both_zeros_in_every_clause(store, query):
 
 
 def test_a_negated_cast_is_not_the_cast_of_a_negative_number(store):
-    assert store.sql("SELECT min(CAST(-128 AS TINYINT)) FROM t").rows() == [(-128,)]
-    with pytest.raises(ReadFailedError):
-        store.sql("SELECT min(CAST(-128 AS TINYINT)), min(-CAST(128 AS TINYINT)) FROM t")
+    assert store.sql("SELECT min(CAST(-32768 AS SMALLINT)) FROM t").rows() == [(-32768,)]
+    with pytest.raises(TypeMismatchError, match="smallint out of range"):
+        store.sql("SELECT min(CAST(-32768 AS SMALLINT)), min(-CAST(32768 AS SMALLINT)) FROM t")
 
 
 def test_similar_expressions_are_not_the_same():
@@ -139,7 +140,7 @@ class TestDecimalsInFloat32:
 
         assert store.sql("SELECT x FROM samples").rows() == [(16777216.0,)] * 5
 
-    @pytest.mark.parametrize("test", ["x = ?", "x IN (?, 7)", "x >= ? AND x <= ?"])
+    @pytest.mark.parametrize("test", ["x = ?", "x IN (?)", "x >= ? AND x <= ?"])
     def test_a_comparison_rounds_to_float64_only(self, store, samples, test):
         store.sql("INSERT INTO samples VALUES (1, 0.1), (2, 16777216), (3, 0.5)")
 

@@ -99,10 +99,10 @@ def test_rows_without_a_key_are_found_by_their_values(store):
     store.sql(
         "UPDATE points SET x = v.b, y = b / 3, price = b / 3, day = d, raw = r, ok = b > 2 "
         "FROM (VALUES (1.0, 2.0), (2.0, 3.0), (NULL, 4.0), (CAST('NaN' AS DOUBLE), NULL)) v(a, b), "
-        "(SELECT '2020/1/2' AS d, x'00' AS r) c WHERE x IS NOT DISTINCT FROM a"
+        r"(SELECT '2020/1/2'::date AS d, '\x00'::bytea AS r) c WHERE x IS NOT DISTINCT FROM a"
     )
     found = store.sql(
-        "SELECT x, price, ok, y FROM points WHERE day = '2020-01-02' AND raw = x'00' ORDER BY x"
+        "SELECT x, price, ok, y FROM points WHERE day = '2020-01-02' AND raw = x'00' ORDER BY x NULLS FIRST"
     )
 
     assert [row[:3] for row in found.rows()] == [
@@ -120,12 +120,12 @@ def test_rows_without_a_key_are_found_by_their_values(store):
     [
         ("UPDATE t SET n = (SELECT m FROM u WHERE k = g)", errors.ReadFailedError, "(?i)more than one row"),
         ("UPDATE t SET (n, s) = (SELECT m, w FROM u WHERE k = g)", errors.ReadFailedError, "2 rows"),
-        ("UPDATE t SET (n, s) = (SELECT m, w, k FROM u WHERE k = 9)", errors.SqlError, "2 columns, not 3"),
-        ("UPDATE t SET (n, s) = (SELECT m FROM u WHERE k = 9)", errors.SqlError, "2 columns, not 1"),
+        ("UPDATE t SET (n, s) = (SELECT m, w, k FROM u WHERE k = 9)", errors.SqlError, "number of columns"),
+        ("UPDATE t SET (n, s) = (SELECT m FROM u WHERE k = 9)", errors.SqlError, "number of columns"),
         ("UPDATE t SET g = (SELECT max(m) FROM u WHERE k = g)", errors.RowsRejectedError, "NULL"),
-        ("UPDATE t SET n = w FROM u WHERE k = g", errors.TypeMismatchError, "column 'n'"),
+        ("UPDATE t SET n = w FROM u WHERE k = g", errors.TypeMismatchError, 'column "n"'),
         ("UPDATE t SET n = max(m) FROM u WHERE k = g", errors.SqlError, "aggregate"),
-        ("UPDATE t SET n = 1 FROM t WHERE id = 1", errors.SqlError, "used twice"),
+        ("UPDATE t SET n = 1 FROM t WHERE id = 1", errors.SqlError, "more than once"),
         ("UPDATE t SET n = n FROM t o", errors.SqlError, "ambiguous"),
         ("DELETE FROM t USING u WHERE k = g RETURNING 1 / (id - 3)", errors.ReadFailedError, "zero"),
         ("DELETE FROM t USING u WHERE k = g RETURNING nope", errors.UnknownColumnError, "nope"),

@@ -19,6 +19,11 @@ STORES = Path(__file__).parents[1] / "durability" / "stores"
 ROWS = [(1, "a", "abcd"), (2, "abc", "ab  "), (3, None, None)]
 
 
+def unlimited(name, length):
+    """Return a column whose length is only declared, as earlier releases created it."""
+    return ColumnDef(name, DataType.STRING, declared=f"varchar({length})")
+
+
 @pytest.fixture(scope="module", params=["scan", "kv"])
 def opened(request):
     with crescando.open(spec=ClusterSpec(storages=2, engine=request.param)) as store:
@@ -28,7 +33,9 @@ def opened(request):
 @pytest.fixture
 def store(opened):
     opened.sql("DROP TABLE IF EXISTS c, t CASCADE")
-    opened.sql("CREATE TABLE t (k INT PRIMARY KEY, a VARCHAR(3) ENFORCED, b VARCHAR(3))")
+    limited = ColumnDef("a", DataType.STRING, declared="varchar(3)", max_length=3)
+    columns = ColumnDef("k", DataType.INT32, nullable=False), limited, unlimited("b", 3)
+    opened.create_table(TableSchema("t", columns, "k", primary_key=("k",)))
     opened.table("t").insert(ROWS).result()
     return opened
 
@@ -94,6 +101,17 @@ def test_write_cuts_off_spaces_and_nothing_else(store, write):
     assert "äö " in [a for _, a, _ in rows(store)]
 
 
+def test_a_literal_is_refused_only_by_an_enforced_length(store):
+    for statement in ("INSERT INTO t VALUES (9, 'wxyz', NULL)", "UPDATE t SET a = 'wxyz'"):
+        with pytest.raises(ValueTooLongError, match=r"varying\(3\)") as caught:
+            store.sql(statement)
+        error = pickle.loads(pickle.dumps(caught.value))
+        assert (error.sqlstate, error.applied, error.table, error.columns) == ("22001", "no", "t", ("a",))
+    store.sql("INSERT INTO t VALUES (9, NULL, 'wxyz')")
+    store.sql("UPDATE t SET b = 'abc  ' WHERE k = 3")
+    assert rows(store)[2:] == [(3, None, "abc  "), (9, None, "wxyz")]
+
+
 def test_cached_plans_check_each_value(store):
     table = store.table("t")
     for write in (
@@ -129,8 +147,8 @@ def test_transaction_continues_after_the_error(store):
 def test_defaults_and_referential_actions(store):
     store.sql("CREATE UNIQUE INDEX one_b ON t (b)")
     store.sql(
-        "CREATE TABLE c (k INT PRIMARY KEY, d CHAR(2) ENFORCED DEFAULT 'abc', "
-        "b VARCHAR(4) ENFORCED REFERENCES t (b) ON UPDATE CASCADE)"
+        "CREATE TABLE c (k INT PRIMARY KEY, d CHAR(2) DEFAULT 'abc', "
+        "b VARCHAR(4) REFERENCES t (b) ON UPDATE CASCADE)"
     )
     store.sql("INSERT INTO c VALUES (1, '', 'abcd')")
     for statement in (
@@ -138,35 +156,35 @@ def test_defaults_and_referential_actions(store):
         "INSERT INTO c VALUES (2, DEFAULT, NULL), (3, '', NULL)",
         "UPDATE c SET d = DEFAULT",
         "UPDATE t SET b = 'abcde' WHERE k = 1",
-        "ALTER TABLE c ADD e CHAR(1) ENFORCED DEFAULT 'ab'",
+        "ALTER TABLE c ADD e CHAR(1) DEFAULT 'ab'",
     ):
         with pytest.raises(ValueTooLongError):
             store.sql(statement)
     with pytest.raises(ValueTooLongError):
         store.table("c").upsert({"k": 2}).result()
-    assert (rows(store), rows(store, "c")) == (ROWS, [(1, "", "abcd")])
+    assert (rows(store), rows(store, "c")) == (ROWS, [(1, "  ", "abcd")])
 
 
 def test_change_of_length(store):
     with pytest.raises(ValueTooLongError, match="column 'b'"):
-        store.sql("ALTER TABLE t ALTER b TYPE VARCHAR(3) ENFORCED")
-    store.sql("ALTER TABLE t ALTER b TYPE VARCHAR(3) ENFORCED USING replace(b, 'cd', '')")
+        store.sql("ALTER TABLE t ALTER b TYPE VARCHAR(3)")
+    store.sql("ALTER TABLE t ALTER b TYPE VARCHAR(3) USING replace(b, 'cd', '')")
     assert [b for _, _, b in rows(store)] == ["ab", "ab ", None]
     before = store.table("t").schema.id
-    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(4) ENFORCED, ALTER b TYPE VARCHAR(1)")
+    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(4), ALTER b TYPE text")
     assert store.table("t").schema.id == before  # Not rewritten.
     store.sql("INSERT INTO t VALUES (4, 'abcd', 'unlimited')")
-    assert "a VARCHAR(4) ENFORCED,\n    b VARCHAR(1),\n" in create_table_statement(store.table("t").schema)
+    assert "a character varying(4),\n    b text,\n" in create_table_statement(store.table("t").schema)
 
 
 def test_statements_follow_a_length_that_has_changed(store):
     append = store.table("t").prepare_update("k = 2", "a = a || ?")
     insert = "INSERT INTO t (k, a) VALUES (?, ?)"
     store.sql(insert, (4, "abc"))
-    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(4) ENFORCED")
+    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(4)")
     append(("d",)).result()
     store.sql(insert, (5, "abcd"))
-    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(3) ENFORCED USING left(a, 3)")
+    store.sql("ALTER TABLE t ALTER a TYPE VARCHAR(3) USING left(a, 3)")
     with pytest.raises(ValueTooLongError):
         append(("d",)).result()
     with pytest.raises(ValueTooLongError):
@@ -203,27 +221,26 @@ def test_invalid_length_is_refused(kind, length):
         TableSchema("t", (ColumnDef("a", kind, max_length=length),), "").validate()
 
 
-@pytest.mark.parametrize(("dialect", "limits"), [("crescando", [0, 0, 0, 0]), ("postgres", [3, 0, 0, 0])])
-def test_create_table_as_keeps_string_types(dialect, limits):
-    with crescando.open(dialect=dialect) as store:
+def test_create_table_as_keeps_string_types():
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (a varchar(3), b uuid, c json)")
         store.sql("CREATE TABLE u (w, x, y, z) AS SELECT a, b, c, upper(a) FROM t")
         columns = store.table("u").schema.columns
     assert [f"{x.name} {x.string_type}" for x in columns] == ["w varchar(3)", "x uuid", "y json", "z text"]
-    assert [each.max_length for each in columns] == limits
+    assert [each.max_length for each in columns] == [3, 0, 0, 0]
 
 
 def test_a_copy_does_not_enforce_a_length_that_was_only_declared():
-    with crescando.open() as store, store.subsession(dialect="postgres") as postgres:
-        store.sql("CREATE TABLE t (a varchar(2))")
-        store.sql("INSERT INTO t VALUES ('abcd')")
+    with crescando.open() as store:
+        store.create_table(TableSchema("t", (unlimited("a", 2),), "")).insert([("abcd",)]).result()
         store.sql("CREATE VIEW v AS SELECT a FROM t")
-        postgres.sql("CREATE TABLE u AS SELECT * FROM v")
+        store.sql("CREATE TABLE u AS SELECT * FROM v")
         assert store.sql("SELECT * FROM u").rows() == [("abcd",)]
 
 
 def check_migrated(store):
-    assert {name: rows(store, name) for name in lengths.ROWS} == lengths.ROWS
+    stored = {name: store.table(name).select(order_by="k").rows() for name in lengths.ROWS}
+    assert stored == lengths.ROWS
     saved, logged = store.table("saved").schema, store.table("logged").schema
     kinds = [str(each.string_type) for each in saved.columns[1:]]
     assert kinds == ["varchar(5)", "char(3)", "uuid", "json", "jsonb"]
@@ -252,7 +269,7 @@ def test_length_checks_of_format_3_become_lengths(tmp_path):
 
 def test_computed_length_is_replayed(tmp_path):
     def history(store):
-        store.sql("CREATE TABLE t (k INT PRIMARY KEY, a VARCHAR(3) ENFORCED)")
+        store.sql("CREATE TABLE t (k INT PRIMARY KEY, a VARCHAR(3))")
         store.sql("INSERT INTO t VALUES (1, 'a'), (2, 'abc')")
         store.sql("UPDATE t SET a = a || '  '")
         with pytest.raises(ValueTooLongError):

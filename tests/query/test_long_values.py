@@ -35,14 +35,14 @@ def filled(store):
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(timeout_s=120) as opened:
         yield filled(opened)
 
 
 @pytest.fixture(params=[1, 3])
 def small_store(request):
     spec = ClusterSpec(storages=request.param, storage=StorageLimits(memory_bytes=20 * MIB))
-    with crescando.open(dialect="postgres", timeout_s=120, spec=spec) as opened:
+    with crescando.open(timeout_s=120, spec=spec) as opened:
         yield filled(opened)
 
 
@@ -171,7 +171,7 @@ def test_an_update_that_storage_cannot_hold_is_refused(small_store, prefix):
 @pytest.mark.parametrize("storages", [1, 3])
 def test_an_engine_without_branches_refuses_such_an_update_too(storages):
     spec = ClusterSpec(storages=storages, engine="kv", storage=StorageLimits(memory_bytes=4 * MIB))
-    with crescando.open(dialect="postgres", timeout_s=120, spec=spec) as store:
+    with crescando.open(timeout_s=120, spec=spec) as store:
         table = filled(store).table("t")
         with pytest.raises(MemoryFullError, match=r"the update of table 't' would add \d+ MiB"):
             store.sql("UPDATE t SET name = rpad(name, 10000)")
@@ -190,7 +190,7 @@ def test_equal_and_unchanged_values_need_no_room(small_store):
 
 @full_only
 def test_the_table_api_measures_the_rows_that_an_update_accepts(small_store):
-    table = small_store.session("partial", atomic_statements=False, dialect="crescando").table("t")
+    table = small_store.session("partial", atomic_statements=False).table("t")
     with pytest.raises(MemoryFullError):
         table.update("id > 0", {"name": crescando.expr("rpad(name, 60000 + 4 / n)")}).result()
     result = table.update("id <= 100", {"name": crescando.expr("rpad(name, 20000 + 4 / n)")}).result(

@@ -37,7 +37,7 @@ SMALL = "SELECT count(*) FROM t WHERE v = 3"
 @pytest.fixture(scope="module")
 def store():
     rows = pa.table({"id": np.arange(N_ROWS), "v": np.arange(N_ROWS) % 977})
-    with using("numba"), crescando.open(dialect="postgres", timeout_s=60) as opened:
+    with using("numba"), crescando.open(timeout_s=60) as opened:
         for name, n_rows in ("t", N_ROWS), ("short", 100_000):
             opened.create_table(name, like=rows, primary_key="id").insert(rows.slice(0, n_rows)).result()
         yield opened

@@ -11,6 +11,7 @@ import pytest
 import crescando
 from crescando.errors import SqlError, TypeMismatchError
 from tests.sql.paths import BOTH_PATHS, in_duckdb
+from tests.stored_sql import stored_sql
 
 
 @pytest.fixture(scope="module")
@@ -101,16 +102,11 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
         ("SELECT string_agg(s, ',' ORDER BY 8 / n) FILTER (WHERE n <> 0) FROM t", [("a",)]),
         (
             "SELECT s FROM t WHERE id = 1 UNION ALL SELECT * FROM (VALUES (NULL)) v ORDER BY 1",
-            [(None,), ("a",)],
+            [("a",), (None,)],
         ),
         (
-            "WITH g AS (SELECT NULL AS x) SELECT coalesce(x, 'none'), x = 'a', NOT x FROM g",
-            [("none", None, None)],
-        ),
-        (
-            "WITH RECURSIVE r(n, k) AS (SELECT 1, NULL UNION ALL SELECT n + 1, coalesce(k, 0) + 1 FROM r "
-            "WHERE n < 3) SELECT max(k) FROM r",
-            [(2,)],
+            "WITH g AS (SELECT NULL AS x) SELECT coalesce(x, 'none'), x = 'a' FROM g",
+            [("none", None)],
         ),
         (
             "SELECT corr(f, id), corr(id, f), regr_slope(id, f), regr_slope(f, id) FROM t",
@@ -118,12 +114,12 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
         ),
         ("SELECT (1 - r) * sum(price) FROM t, (VALUES (0.9)) v(r) GROUP BY 1 - r", [(Decimal("0.24"),)]),
         (
-            "SELECT (id, 1) >= ALL (SELECT 2, NULL), (id, n) <> ANY (SELECT 3, 0), "
+            "SELECT (id, 1) >= ALL (SELECT 2, NULL::int), (id, n) <> ANY (SELECT 3, 0), "
             "(id, n) = ALL (SELECT 2, 0) FROM t ORDER BY id",
             [(False, True, False), (None, True, True), (True, None, False)],
         ),
-        ("SELECT sum(x), avg(x) FROM (VALUES (1e17), (1.5), (-1e17)) v(x)", [(1.5, 0.5)]),
-        ("SELECT sum(x), avg(x) FROM (VALUES (1e300), (1e-300)) v(x)", [(1e300, 5e299)]),
+        ("SELECT sum(x), avg(x) FROM (VALUES (1e17::float8), (1.5), (-1e17)) v(x)", [(1.5, 0.5)]),
+        ("SELECT sum(x), avg(x) FROM (VALUES (1e300::float8), (1e-300)) v(x)", [(1e300, 5e299)]),
         (
             "SELECT ok = TRUE NOTNULL, ok = TRUE NOT NULL, n > 0 ISNULL x FROM t WHERE id = 3",
             [(False, False, True)],
@@ -132,6 +128,21 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
 )
 def test_results(store, query, rows):
     assert store.sql(query).rows() == in_duckdb(store, query).rows() == rows
+
+
+@pytest.mark.parametrize(
+    ("query", "rows"),
+    [
+        ("WITH g AS (SELECT NULL AS x) SELECT x = 'a', NOT x FROM g", [(None, None)]),
+        (
+            "WITH RECURSIVE r(n, k) AS (SELECT 1, NULL UNION ALL SELECT n + 1, coalesce(k, 0) + 1 FROM r "
+            "WHERE n < 3) SELECT max(k) FROM r",
+            [(2,)],
+        ),
+    ],
+)
+def test_a_null_column_of_a_stored_view_takes_the_type_of_its_use(store, query, rows):
+    assert stored_sql(store, query).rows() == rows
 
 
 def test_decimal_parameter_equals_the_float_that_it_rounds_to(store):
@@ -143,10 +154,10 @@ def test_decimal_parameter_equals_the_float_that_it_rounds_to(store):
 @pytest.mark.parametrize(
     ("statement", "error", "message"),
     [
-        ("SELECT 1 FROM t a JOIN t b USING (a.id)", SqlError, "without a table name"),
-        ("SELECT 1 FROM t a JOIN t b USING (id, id)", SqlError, "twice"),
-        ("DELETE FROM t WHERE (id, s) IN (SELECT id FROM t)", SqlError, "must return 2 columns"),
-        ("SELECT s || f FROM t", TypeMismatchError, "cannot cast float64 to string"),
+        ("SELECT 1 FROM t a JOIN t b USING (a.id)", SqlError, "syntax error"),
+        ("SELECT 1 FROM t a JOIN t b USING (id, id)", SqlError, "more than once"),
+        ("DELETE FROM t WHERE (id, s) IN (SELECT id FROM t)", SqlError, "too few columns"),
+        ("SELECT s + f FROM t", TypeMismatchError, "operator does not exist"),
     ],
 )
 def test_errors(store, statement, error, message):
@@ -165,7 +176,7 @@ def test_write_with_many_rows_in_a_subquery_agrees_with_the_query(store):
 
     for name, scale in (("wide", 2), ("listed", 3)):
         store.sql(
-            f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT, m DECIMAL(9,{scale}), s TEXT, ts TIMESTAMP, "
+            f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT, m DECIMAL(9,{scale}), s TEXT, ts TIMESTAMPTZ, "
             "d DATE, f DOUBLE)"
         )
         store.table(name).insert(list(map(row, range(100)))).result()

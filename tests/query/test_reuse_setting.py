@@ -41,8 +41,8 @@ def filled(**options):
 
 @pytest.fixture(
     scope="module",
-    params=[{}, {"dialect": "postgres"}, {"routers": 3}, {"storages": 2}],
-    ids=["direct", "postgres", "log", "partitioned"],
+    params=[{}, {"routers": 3}, {"storages": 2}],
+    ids=["direct", "log", "partitioned"],
 )
 def store(request):
     with filled(**request.param) as store:

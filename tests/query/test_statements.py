@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
+from msgspec import structs
 
 import crescando
 from crescando import errors
@@ -39,23 +40,22 @@ def store(shared):
 
 
 UNSUPPORTED = {
-    "BEGIN EXCLUSIVE": "not supported",
-    "CREATE TEMP TABLE u (a INT)": "CREATE TEMP TABLE",
     "EXPLAIN ANALYZE DELETE FROM t": "EXPLAIN ANALYZE",
-    "SELECT * FROM t TABLESAMPLE SYSTEM (5)": "TABLESAMPLE",
+    "SELECT * FROM t TABLESAMPLE SYSTEM (5) REPEATABLE (1)": "REPEATABLE",
     "SELECT * EXCLUDE (a) FROM t": "EXCLUDE",
-    "SELECT a INTO u FROM t": "INTO",
-    "SELECT * FROM other.t": "schema name",
-    "SELECT s FROM t ORDER BY s COLLATE nocase": "COLLATE",
-    "SELECT a FROM t ORDER BY a FETCH FIRST 1 ROW WITH TIES": "WITH TIES",
-    "DELETE FROM t LIMIT 1": "LIMIT",
+    "SELECT s FROM t ORDER BY s COLLATE nocase": "collation",
+    "SELECT x'00'": "::bytea",
     "INSERT OR ROLLBACK INTO t (id) VALUES (3)": "OR ROLLBACK",
     "INSERT INTO t (id) VALUES (3) ON DUPLICATE KEY UPDATE a = 1": "ON DUPLICATE KEY",
 }
 MISTAKES = {
-    "SELECT idd FROM t": "did you mean 'id'",
+    "BEGIN EXCLUSIVE": "syntax error",
+    "DELETE FROM t LIMIT 1": "syntax error",
+    "SELECT * FROM other.t": "does not exist",
+    "SELECT idd FROM t": "Did you mean 'id'",
     'SELECT * FROM "T"': "does not exist",
-    "SELECT t.a FROM t x": "did you mean 'x'",
+    "SELECT t.a FROM t x": 'table alias "x"',
+    "UPDATE t x SET a = t.a": 'table alias "x"',
     "SELECT a, count(*) FROM t": "must appear in GROUP BY",
     "SELECT a FROM t WHERE sum(a) > 1": "use HAVING",
     "SELECT sum(max(a)) FROM t": "nested",
@@ -63,15 +63,14 @@ MISTAKES = {
     "SELECT a x, s x FROM t ORDER BY x": "ambiguous",
     "SELECT a FROM t ORDER BY 2": "position 2",
     "SELECT a FROM t LIMIT -1": "non-negative",
-    "SELECT a FROM t LIMIT ?": "1 parameter",
-    "SELECT a FROM t WHERE a = 'x'": "'x'",
-    "SELECT a FROM t WHERE a = ANY(1, 2)": "take a subquery",
-    "SELECT a FROM t WHERE a = ANY(1)": "take a subquery",
-    "SELECT a FROM t WHERE a > ALL(?)": "take a subquery",
-    "SELECT uper(s) FROM t": "no function uper",
-    "INSERT INTO t VALUES (3, 1, 'x'), (4, 1)": "row 2 has 2 values",
-    "INSERT INTO t VALUES (3, 1, 'x'), (4, 1.5, 'x')": "column 'a'",
-    "INSERT INTO t SELECT 3": "has 1 value",
+    "SELECT a FROM t LIMIT ?": "no value for parameter $1",
+    "SELECT a FROM t WHERE a = 'x'": 'integer: "x"',
+    "SELECT a FROM t WHERE a = ANY(1, 2)": "requires array",
+    "SELECT a FROM t WHERE a = ANY(1)": "requires array",
+    "SELECT uper(s) FROM t": "function uper does not exist",
+    "INSERT INTO t VALUES (3, 1, 'x'), (4, 1)": "the same length",
+    "INSERT INTO t VALUES (3, 1, 'x'), (4, TRUE, 'x')": 'column "a"',
+    "INSERT INTO t SELECT 3, 1, 'x', 4": "more expressions",
     "INSERT INTO t (a) VALUES (3)": "NOT NULL",
     "INSERT INTO t (id, ID) VALUES (3, 3)": "twice",
     "INSERT INTO t (id) VALUES (1)": "duplicate key",
@@ -79,7 +78,7 @@ MISTAKES = {
     "UPDATE t SET id = 5": "duplicate key",
     "UPDATE t SET a = 1, a = 2": "twice",
     "UPDATE t SET a = (SELECT a FROM t)": "2 rows",
-    "DELETE FROM t RETURNING s + 1": "takes numbers",
+    "DELETE FROM t RETURNING s + 1": "text + integer",
     "CREATE TABLE T (a INT)": "already exists",
     "CREATE TABLE u (a INT, A INT)": "twice",
     "CREATE TABLE u (PRIMARY KEY (k)) AS SELECT 1 AS k FROM t": "duplicate key",
@@ -92,7 +91,8 @@ def test_refused_statements_change_nothing(store):
         for text, problem in cases.items():
             with pytest.raises(kind) as caught:
                 store.sql(text)
-            assert problem in str(caught.value).splitlines()[0], text
+            lines = [x for x in str(caught.value).splitlines() if not x.startswith("LINE")]
+            assert any(problem in each for each in lines), text
     assert store.tables() == ("t",)
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == ROWS
 
@@ -115,7 +115,7 @@ def test_any_and_all_take_a_list_parameter(store):
 
 
 def test_unreserved_words_are_names(store):
-    words = "date text key value first range rows left filter interval count if window escape by totals top"
+    words = "date text key value first range rows filter interval count if escape by totals top"
     store.sql(f"CREATE TABLE u ({words.replace(' ', ' INT, ')} INT)")
     for word in words.split():
         store.sql(f"INSERT INTO u ({word}) VALUES (1)")
@@ -143,7 +143,7 @@ def test_types_and_their_round_trip(store):
     now = "INSERT INTO u VALUES (current_date, FALSE, 1, now(), current_timestamp, NULL, 1) RETURNING z = n"
     assert store.sql(now).rows() == [(True,)]
     assert store.sql("SELECT d + INTERVAL ? DAY, extract(year FROM z) FROM u WHERE p > 1", [1]).rows() == [
-        (dt.date(2024, 2, 1), 2024)
+        (dt.datetime(2024, 2, 1), 2024)
     ]
 
 
@@ -247,7 +247,8 @@ def test_statements_are_parsed_once_and_share_the_shapes_of_the_table_api(store,
     store.sql(text, (1,))
     monkeypatch.setattr(executor, "parsed_from", None)
     assert store.sql(text, (2,)).rows() == [("x",)]
-    assert shapes[1:] == [with_options(shapes[0], is_capped=True)] * 3
+    # A translation is valid for one version of the table only.
+    assert shapes[1:] == [with_options(structs.replace(shapes[0], names=-1), is_capped=True)] * 3
 
 
 def test_explain_executes_nothing(store):

@@ -6,10 +6,11 @@ import pytest
 
 import crescando
 from crescando.backups import backup
-from crescando.errors import NotSupportedError, RefusedError, UnknownTableError
+from crescando.errors import RefusedError, SqlError, UnknownTableError
 from crescando.query import view_renaming
-from crescando.query.views import create_view_statement
+from crescando.query.ddl.rendering import create_view_statement
 from tests.scale import full_only, quick_cases, scaled
+from tests.stored_sql import stored_view
 
 TABLES = """
 CREATE TABLE t (k INT PRIMARY KEY, a INT, b VARCHAR(4));
@@ -34,7 +35,7 @@ QUERIES = [
     "SELECT a AS k, k AS a FROM t ORDER BY a DESC LIMIT 1",
     "SELECT b, a FROM t GROUP BY k",
     "SELECT b, sum(a) FROM t GROUP BY b HAVING sum(a) > 1",
-    'SELECT "sum(a)" + 1 AS n FROM (SELECT sum(a) FROM t) s',
+    "SELECT s.* FROM (SELECT sum(a) FROM t) s",
     "SELECT count(*) AS n, max(c) AS c FROM t, o",
     "SELECT c FROM o WHERE a IN (SELECT a FROM t)",
     "SELECT c, (SELECT max(b) FROM t WHERE t.a = c) FROM o",
@@ -84,6 +85,12 @@ def create_views(store, queries):
         store.sql(f"CREATE VIEW v{n} AS {query}")
 
 
+def create_old_views(store, queries):
+    """Unlike a translation, the query of an earlier release's view can have any spelling."""
+    for n, query in enumerate(queries):
+        stored_view(store, f"v{n}", query)
+
+
 def exact(name):
     return '"' + name.replace('"', '""') + '"'
 
@@ -102,7 +109,8 @@ def contents(store):
     return {x.id: (x.columns, read(store, x.name)) for x in catalog(store).values() if x.view}
 
 
-@quick_cases(every=4)
+@quick_cases(every=3)
+@pytest.mark.parametrize("creating", [create_views, create_old_views])
 @pytest.mark.parametrize(
     "actions",
     [
@@ -114,18 +122,20 @@ def contents(store):
         "RENAME a TO z, ADD a INT DEFAULT 5, RENAME TO s",
     ],
 )
-def test_views_keep_their_results(store, actions):
-    create_views(store, QUERIES)
+def test_views_keep_their_results(store, actions, creating):
+    creating(store, QUERIES)
+    stored_view(store, "sums", 'SELECT "sum(a)" + 1 AS n FROM (SELECT sum(a) FROM t) s')
     before = contents(store)
     store.sql(f"ALTER TABLE t {actions}")
     assert contents(store) == before
 
 
 @full_only
+@pytest.mark.parametrize("creating", [create_views, create_old_views])
 @pytest.mark.parametrize("seed", range(scaled(1, 16)))
-def test_random_renames(store, seed):
+def test_random_renames(store, seed, creating):
     rng = random.Random(seed)
-    create_views(store, QUERIES)
+    creating(store, QUERIES)
     before = contents(store)
     for _ in range(12):
         tables = catalog(store)
@@ -148,16 +158,24 @@ def test_random_renames(store, seed):
         ("SELECT k FROM t JOIN o USING (k)", "k TO z", "SELECT k FROM t AS t (k) JOIN o USING (k)"),
     ],
 )
-def test_the_definition_shows_the_new_name(store, query, action, expected):
-    create_views(store, [query])
+def test_the_stored_query_has_the_new_name(store, query, action, expected):
+    create_old_views(store, [query])
+    before = read(store, "v0")
     store.sql(f"ALTER TABLE t RENAME {action}")
-    assert store.sql("SELECT view_definition FROM information_schema.views").rows() == [(expected,)]
-    store.sql(f"CREATE VIEW again AS {expected}")
-    assert read(store, "again") == read(store, "v0")
+    assert (catalog(store)["v0"].view, read(store, "v0")) == (expected, before)
+
+
+@pytest.mark.parametrize("creating", [create_views, create_old_views])
+def test_the_definition_shows_the_new_names(store, creating):
+    creating(store, ["SELECT a + 1 AS n, k FROM t JOIN o USING (k, a) WHERE b <> 'y'"])
+    store.sql("ALTER TABLE t RENAME b TO z, RENAME TO u")
+    [(definition,)] = store.sql("SELECT view_definition FROM information_schema.views").rows()
+    store.sql(f"CREATE VIEW again AS {definition}")
+    assert read(store, "again") == read(store, "v0") == [(11, 1)]
 
 
 def test_a_wrong_rewrite_is_refused(store, monkeypatch):
-    create_views(store, ["SELECT a FROM t WHERE k > 0"])
+    create_old_views(store, ["SELECT a FROM t WHERE k > 0"])
     monkeypatch.setattr(
         view_renaming, "quote_name", lambda name: {"z": "k", "k": "a", "a": "k"}.get(name, name)
     )
@@ -190,7 +208,7 @@ def test_a_view_can_be_renamed(store, kind):
         ("ALTER VIEW nope RENAME TO u", UnknownTableError, "nope"),
         ("ALTER VIEW v0 RENAME TO o", RefusedError, "already exists"),
         ("ALTER TABLE t RENAME TO v0", RefusedError, "already exists"),
-        ("ALTER VIEW v0 ADD z INT", NotSupportedError, "other than RENAME"),
+        ("ALTER VIEW v0 ADD z INT", SqlError, "syntax error"),
         ("ALTER VIEW v0 RENAME a TO a", RefusedError, "already"),
         ("ALTER VIEW t RENAME a TO z", RefusedError, "'t' is a table, not a view"),
         ("ALTER TABLE v0 RENAME TO w, ADD z INT", RefusedError, "is a view"),
@@ -259,34 +277,30 @@ def test_a_view_that_is_created_meanwhile_follows(store, monkeypatch, actions):
     assert read(store, "v0") == [(1,), (10,), (20,)]
 
 
-def test_a_declared_type_follows_its_column(store):
-    create_views(store, ["SELECT b FROM t", "SELECT b FROM v0"])
-    store.sql("CREATE VIEW stated (b DECLARED 'text') AS SELECT b FROM t")
-    store.sql("ALTER TABLE t ALTER b TYPE VARCHAR(9)")
-    declared = [catalog(store)[name].columns[0].declared for name in ("v0", "v1", "stated")]
-    assert declared == ["varchar(9)", "varchar(9)", "text"]
-    store.sql("CREATE OR REPLACE VIEW v0 AS SELECT b || 'x' AS b FROM t")
-    assert catalog(store)["v1"].columns[0].declared == ""
+def test_a_declared_type_follows_a_replaced_view(store):
+    create_old_views(store, ["SELECT b FROM t", "SELECT b FROM v0"])
+    assert catalog(store)["v1"].columns[0].declared == "varchar(4)"
+    store.sql("CREATE OR REPLACE VIEW v0 AS SELECT b::varchar(9) FROM t")
+    assert catalog(store)["v1"].columns[0].declared == "varchar(9)"
 
 
 def test_views_survive_reopening_and_a_restore(tmp_path):
     def state(store):
-        return {
-            x.name: (create_view_statement(x), read(store, x.name)) for x in catalog(store).values() if x.view
-        }
+        entries = catalog(store)
+        views = (each for each in entries.values() if each.view)
+        return {x.name: (create_view_statement(x, entries), x.columns, read(store, x.name)) for x in views}
 
     with crescando.open(tmp_path / "db", storages=2) as store:
         create(store, "SELECT t.a, b FROM t")
-        store.sql("CREATE VIEW v1 (n DECLARED 'int4', b) AS SELECT * FROM v0")
+        store.sql("CREATE VIEW v1 (n, b) AS SELECT * FROM v0")
         store.rename_table("t", "u")
         store.table("u").rename_column("a", "z")
         store.sql("ALTER VIEW v0 RENAME TO w")
         expected = state(store)
         backup.backup(store, tmp_path / "backup")
-    assert expected["v1"] == (
-        "CREATE VIEW v1 (n DECLARED 'int4', b DECLARED 'varchar(4)') AS\nSELECT * FROM w",
-        [(1, None), (10, "x"), (20, "y")],
-    )
+    statement, _, rows = expected["v1"]
+    assert "FROM w" in statement
+    assert rows == [(1, None), (10, "x"), (20, "y")]
     with crescando.open(tmp_path / "db") as store:
         assert state(store) == expected
     with crescando.open() as store:

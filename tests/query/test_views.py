@@ -11,15 +11,16 @@ import crescando
 from crescando.errors import NotSupportedError, RefusedError, SqlError, StatementError, UnknownTableError
 from crescando.query.bind.expansion import NESTING_MAX
 from crescando.query.cut.plan import CutPlan
+from crescando.query.ddl.rendering import create_view_statement
 from crescando.query.describe import describe
 from crescando.query.execute.analytic import database
 from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.views import create_view_statement
 from crescando.schema import DataType
 from crescando.sql.parser import parse
 from tests.scale import scaled
 from tests.sql import joins
 from tests.sql.paths import BOTH_PATHS, duckdb_runs, in_duckdb
+from tests.stored_sql import stored_view
 
 SCRIPT = """
 CREATE TABLE users (id INT PRIMARY KEY, name TEXT, age INT);
@@ -78,7 +79,7 @@ DEFINITIONS = {x: (y, z) for x, y, z in re.findall(r"CREATE VIEW (\w+) (\(.*?\))
         ("SELECT count(*) FROM large", SCAN),
         ("SELECT id FROM paid WHERE 1000 / cents > 1", SCAN),
         ("SELECT * FROM totals WHERE total > 500 AND user_id < 2", SCAN),
-        ("SELECT total + 1 AS t FROM totals ORDER BY user_id DESC LIMIT 1", SCAN),
+        ("SELECT total + 1 AS t FROM totals ORDER BY user_id DESC NULLS LAST LIMIT 1", SCAN),
         ("SELECT * FROM highest WHERE cents < 900", SCAN),
         ("SELECT 1 AS x FROM highest", SCAN),
         ("SELECT 1 AS x FROM highest WHERE 1 = 0", SCAN),
@@ -112,14 +113,15 @@ def test_results_equal_those_of_sqlite(shared, query, path):
     oracle = sqlite3.connect(":memory:")
     oracle.executescript(SCRIPT)
     cursor = oracle.execute(query)
-    names, expected = [each[0] for each in cursor.description], sorted(cursor.fetchall(), key=repr)
+    names = [each[0].partition("(")[0] for each in cursor.description]
+    expected = sorted(cursor.fetchall(), key=repr)
     oracle.close()
     answer = shared.sql(query)
     assert (list(answer.names), sorted(answer.rows(), key=repr)) == (names, expected)
     first = shared.sql(f"EXPLAIN {query}").rows()[0][0]
     assert path in first
     assert path == JOIN or JOIN not in first
-    assert [x.type for x in describe(parse(query), shared._dispatcher.catalog())] == list(answer.types)
+    assert [x.type for x in shared.describe(query).columns] == list(answer.types)
     with shared.begin() as transaction:
         assert sorted(transaction.sql(query).rows(), key=repr) == expected
     if not query.startswith("WITH"):
@@ -153,7 +155,7 @@ def with_queries(definitions, query):
             JOIN,
         ),
         ("SELECT id FROM orders WHERE id IN (SELECT n FROM (SELECT id AS n FROM users WHERE id < ?))", JOIN),
-        ("SELECT * FROM (SELECT id + ? AS n FROM users)", DUCKDB),
+        ("SELECT * FROM (SELECT id + ? AS n FROM users)", SCAN),
         ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", SCAN),
         ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", DUCKDB),
         ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", JOIN),
@@ -208,10 +210,11 @@ def test_a_view_keeps_its_order(store):
 
 
 @pytest.mark.parametrize("term", ["price * rate", "price * half", "coalesce(k, seven)", "price + nothing"])
-def test_merging_does_not_change_types(store, term):
+def test_merging_does_not_change_the_types_of_a_stored_view(store, term):
     columns = "k, CAST(a AS DECIMAL(9,2)) AS price, 0.1 AS rate, a * 0.5 AS half, 7 AS seven, NULL AS nothing"
-    store.sql(f"CREATE VIEW v AS SELECT {columns} FROM t")
-    merged, plain = (run(store, f"SELECT {term} FROM v ORDER BY k") for run in BOTH_PATHS)
+    stored_view(store, "v", f"SELECT {columns} FROM t")
+    stored_view(store, "w", f"SELECT k, {term} AS x FROM v")
+    merged, plain = (run(store, "SELECT x FROM w ORDER BY k") for run in BOTH_PATHS)
     assert (merged.types, merged.rows()) == (plain.types, plain.rows())
 
 
@@ -249,7 +252,7 @@ def test_transactions_and_pins(store):
     ],
 )
 def test_writes_to_a_view_are_refused(shared, statement):
-    with pytest.raises(NotSupportedError, match="writing to the view"):
+    with pytest.raises(NotSupportedError, match=r"writing to the view|information_schema in this statement"):
         shared.sql(statement)
 
 
@@ -257,15 +260,15 @@ def test_writes_to_a_view_are_refused(shared, statement):
     ("statement", "message"),
     [
         ("CREATE VIEW v AS SELECT nope FROM users", "nope"),
-        ("CREATE VIEW v AS SELECT * FROM nope", "'nope' does not exist"),
-        ("CREATE VIEW v AS SELECT name + 1 FROM users", "string"),
+        ("CREATE VIEW v AS SELECT * FROM nope", '"nope" does not exist'),
+        ("CREATE VIEW v AS SELECT name + 1 FROM users", r"text \+ integer"),
         ("CREATE VIEW v AS SELECT name, count(*) FROM users", "GROUP BY"),
         ("CREATE VIEW v AS SELECT name, count(*) FROM users, one", "GROUP BY"),
         ("CREATE VIEW v AS SELECT name, count(*) FROM users JOIN orders USING (id)", "GROUP BY"),
         ("CREATE VIEW v AS SELECT * FROM users, orders", "two columns named 'id'"),
-        ("CREATE VIEW v (a, b) AS SELECT 1", "names 2 columns"),
+        ("CREATE VIEW v (a, b) AS SELECT 1", "2 are specified"),
         ("CREATE VIEW v AS SELECT id FROM users WHERE id = ?", "parameter"),
-        ("CREATE VIEW v AS DELETE FROM users", "expected SELECT"),
+        ("CREATE VIEW v AS DELETE FROM users", "syntax error"),
         ("CREATE VIEW adults AS SELECT 1", "OR REPLACE"),
         ("CREATE OR REPLACE VIEW users AS SELECT 1", "a table named 'users'"),
         ("CREATE OR REPLACE VIEW one AS SELECT 'a' AS n", "must keep 'n'"),
@@ -276,7 +279,7 @@ def test_writes_to_a_view_are_refused(shared, statement):
         ("DROP TABLE one", "view"),
         ("DROP TABLE users", "view 'adults' uses it"),
         ("ALTER TABLE users DROP COLUMN age", "view 'adults' uses it"),
-        ("SELECT age FROM adults", "'adults' has no column 'age'"),
+        ("SELECT age FROM adults", 'column "age" does not exist'),
     ],
 )
 def test_bad_statements_change_nothing(shared, statement, message):
@@ -296,15 +299,15 @@ def test_an_error_points_into_the_statement(shared):
     statement = "CREATE VIEW v AS\nSELECT id FROM users WHERE WHERE"
     with pytest.raises(SqlError) as caught:
         shared.sql(statement)
-    assert (caught.value.text, caught.value.position) == (statement, statement.rindex("WHERE"))
+    assert (caught.value.text, caught.value.position) == (statement, statement.rindex("WHERE") + 1)
 
 
 def test_creation_evaluates_no_row(store):
     store.sql("CREATE VIEW v AS SELECT a / 0 AS q FROM t, generate_series(1, 1000000000000) -- slow\n;")
-    view = store._dispatcher.catalog()["v"]
-    assert create_view_statement(view).endswith(
-        "(q) AS\nSELECT a / 0 AS q FROM t, generate_series(1, 1000000000000)"
-    )
+    catalog = store._dispatcher.catalog()
+    statement = create_view_statement(catalog["v"], catalog)
+    assert "a / 0 AS q" in statement
+    assert "slow" not in statement
 
 
 def test_later_columns_do_not_change_a_view(store):
@@ -357,9 +360,10 @@ def test_changing_a_view_does_not_lose_a_transaction(store):
         transaction.sql("SELECT * FROM v")
         transaction.sql("CREATE OR REPLACE VIEW v AS SELECT k FROM t WHERE k > 1")
         transaction.sql("INSERT INTO t (k) VALUES (3)")
-        with pytest.raises(StatementError, match="uncommitted writes"):
-            transaction.sql("DROP VIEW v")
-    assert store.sql("SELECT sum(k) FROM v").rows() == [(5,)]
+        assert transaction.sql("SELECT sum(k) FROM v").rows() == [(5,)]
+        transaction.sql("DROP VIEW v")
+    assert "v" not in store.views()
+    assert store.sql("SELECT sum(k) FROM t").rows() == [(6,)]
 
 
 def test_merged_views_need_no_duckdb(store, monkeypatch):
@@ -444,9 +448,7 @@ def test_merged_views_and_with_queries_equal_duckdb():
                 and not is_ordered
                 and not re.search(r"SELECT (DISTINCT )?(\w\.)?\* FROM v. [fab] ", sql)
             ):
-                names = ", ".join(
-                    f"c{n}" for n, _ in enumerate(describe(parse(sql), store._dispatcher.catalog()))
-                )
+                names = ", ".join(f"c{n}" for n, _ in enumerate(store.describe(sql).columns))
                 store.sql("DROP VIEW IF EXISTS whole")
                 store.sql(f"CREATE VIEW whole ({names}) AS {sql}")
                 views, sql = views | {"whole": (f"({names})", sql)}, "SELECT * FROM whole WHERE c0 = c0"

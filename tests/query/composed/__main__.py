@@ -2,7 +2,6 @@
 
 import argparse
 import gc
-import itertools
 import multiprocessing
 import os
 import signal
@@ -11,8 +10,8 @@ import time
 from collections import Counter
 from multiprocessing.connection import wait
 
-from tests.query.composed.comparison import STATEMENTS_PER_SEED, Comparison, dialect_of, postgres
-from tests.query.composed.statements import FORMS, POSTGRES_FORMS
+from tests.query.composed.comparison import STATEMENTS_PER_SEED, Comparison, postgres
+from tests.query.composed.statements import FORMS
 from tests.sql.differential import postgres_unavailable
 
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM
@@ -85,7 +84,6 @@ def main():
     parser.add_argument("--seeds", type=int, default=1, help=f"each has {STATEMENTS_PER_SEED} statements")
     parser.add_argument("--statement", type=int, help="run only the statement with this number")
     parser.add_argument("--jobs", type=int, default=1, help="the number of worker processes")
-    parser.add_argument("--only-postgres", action="store_true", help="skip the seeds of the store's dialect")
     parser.add_argument("--form", choices=FORMS, help="generate only statements of this form")
     parser.add_argument("--storages", type=int, choices=[1, 3, 4], help="by default, the seed decides")
     options = parser.parse_args()
@@ -93,10 +91,7 @@ def main():
         parser.error("--jobs must be at least 1")
     if reason := postgres_unavailable():
         sys.exit(reason)
-    seeds = itertools.count(options.seed)
-    if options.only_postgres or options.form in POSTGRES_FORMS:
-        seeds = (seed for seed in seeds if dialect_of(seed) == "postgres")
-    seeds = list(itertools.islice(seeds, options.seeds))
+    seeds = range(options.seed, options.seed + options.seeds)
     stopping = multiprocessing.RawValue("b", False)
 
     def stop(*_):

@@ -104,10 +104,6 @@ def canonical_rows(rows, *, is_sorted=False):
     return shown if is_sorted else sorted(shown)
 
 
-def dialect_of(seed):
-    return "crescando" if seed % 4 == 3 else "postgres"
-
-
 def storages_of(seed):
     return 3 if seed % 8 >= 4 else 1
 
@@ -171,14 +167,14 @@ class Comparison(ExitStack):
     def __init__(self, oracle, seed, counts=None, storages=None):
         super().__init__()
         self.oracle, self.seed, self.counts = oracle, seed, Counter() if counts is None else counts
-        self.dialect, self.storages = dialect_of(seed), storages or storages_of(seed)
+        self.storages = storages or storages_of(seed)
         rng = Random(seed)
         self._contents = {table: contents(rng, table) for table in TABLES}
         self._views = dict(VIEWS)
-        store = crescando.open(dialect="postgres", storages=self.storages, timeout_s=60)
+        store = crescando.open(storages=self.storages, timeout_s=60)
         self._store = self.enter_context(store)
         self.sessions = {
-            execution: self.enter_context(store.subsession(dialect=self.dialect, execution=execution))
+            execution: self.enter_context(store.subsession(execution=execution))
             for execution in ("auto", "duckdb")
         }
         zone = self._zone = f"SET TIME ZONE '{rng.choice(ZONES)}'"
@@ -189,10 +185,8 @@ class Comparison(ExitStack):
         oracle.main.execute("; ".join(["DROP SCHEMA public CASCADE", "CREATE SCHEMA public", *setup]))
         for sql in setup:
             store.sql(sql)
-        self._reader = store if self.dialect == "postgres" else self.sessions["auto"]
-        if self.dialect == "postgres":
-            for session in self.sessions.values():
-                session.sql(zone)
+        for session in self.sessions.values():
+            session.sql(zone)
         self._initial_rows = {table: self._stored_rows(table) for table in TABLES}
 
     @cached_property
@@ -212,15 +206,14 @@ class Comparison(ExitStack):
         return connections
 
     def _stored_rows(self, table):
-        """Read a table in the dialect of RETURNING, since only PostgreSQL's pads char(n)."""
-        return canonical_rows(self._reader.sql(f"SELECT * FROM {table}"))
+        return canonical_rows(self._store.sql(f"SELECT * FROM {table}"))
 
     def create_views(self):
         """Yield a difference for each view that only PostgreSQL accepts."""
         for number, depth in enumerate([0, 0, 1]):
             rng, name = Random(f"{self.seed} view {number}"), f"v{number}"
-            query = Statements(rng, self.dialect, self._views).query(depth)
-            sql, _, _ = render(f"CREATE VIEW {name} AS {query.sql}", rng, self.dialect, has_parameters=False)
+            query = Statements(rng, self._views).query(depth)
+            sql, _, _ = render(f"CREATE VIEW {name} AS {query.sql}", rng, has_parameters=False)
             if attempt(self._in_postgres, Statement(sql), sql).error:
                 continue
             self.oracle.main.execute(sql)
@@ -228,13 +221,12 @@ class Comparison(ExitStack):
                 self.sessions["auto"].sql(sql)
                 self._views[name] = query.columns
             except crescando.errors.CrescandoError as error:
-                if self.dialect == "postgres":
-                    yield Difference(self.seed, -1, sql, None, {"auto": Outcome(error=str(error))})
+                yield Difference(self.seed, -1, sql, None, {"auto": Outcome(error=str(error))})
 
     def check(self, number, form=None):
         """Return the first difference of a statement, which may run again with other values."""
         rng = Random(f"{self.seed} {number}")
-        statements = Statements(rng, self.dialect, self._views)
+        statements = Statements(rng, self._views)
         drawn = statements.form()
         statement = statements.statement(form or drawn)
         has_parameters, executions = rng.random() < 0.25, rng.choices([1, 4], weights=[9, 1])[0]
@@ -246,29 +238,22 @@ class Comparison(ExitStack):
         self.counts[f"statements of the form {form or drawn}"] += 1
         self.counts[f"statements on {self.storages} storage process{'es' * (self.storages > 1)}"] += 1
         for _ in range(executions):
-            literal, sql, values = render(
-                statement.template, rng, self.dialect, has_parameters=has_parameters
-            )
+            literal, sql, values = render(statement.template, rng, has_parameters=has_parameters)
             outcomes = self.outcomes(statement, literal, sql, values, in_transaction)
             if not self.agree(statement, outcomes):
                 return Difference(self.seed, number, sql, values, outcomes)
         return None
 
     def outcomes(self, statement, literal, sql, values, in_transaction=False):
-        """Return the outcome of each executor, or none if the reference rejects the statement."""
-        outcomes = {}
-        if self.dialect == "postgres":
-            outcomes["postgres"] = self._outcome("postgres", statement, literal, None, in_transaction)
-            if outcomes["postgres"].error:
-                self.counts[f"rejected by PostgreSQL: {outcomes['postgres'].error.partition(':')[0]}"] += 1
-                return {}
+        """Return the outcome of each executor, or none if PostgreSQL rejects the statement."""
+        outcomes = {"postgres": self._outcome("postgres", statement, literal, None, in_transaction)}
+        if outcomes["postgres"].error:
+            self.counts[f"rejected by PostgreSQL: {outcomes['postgres'].error.partition(':')[0]}"] += 1
+            return {}
         outcomes["duckdb"] = self._outcome("duckdb", statement, sql, values, in_transaction)
         with _counting_paths(self.counts):
             outcomes["auto"] = self._outcome("auto", statement, sql, values, in_transaction)
-        if all(each.error and not each.is_internal_error for each in outcomes.values()):
-            self.counts["rejected by the store's dialect"] += 1
-            return {}
-        self.counts[f"executions in the dialect {self.dialect}"] += 1
+        self.counts["executions"] += 1
         self.counts["executions with rows"] += bool(outcomes["auto"].rows or outcomes["auto"].affected)
         return outcomes
 

@@ -24,7 +24,7 @@ def of_kind(scope, kind):
     return [each for each in scope if each.kind == kind]
 
 
-def render(template, rng, dialect, *, has_parameters):
+def render(template, rng, *, has_parameters):
     """Return a statement with literals, the same statement as the store gets it, and its parameters."""
     literal, sent, parameters = template, template, []
     for slot, kind in {match[0]: match[1] for match in _SLOT.finditer(template)}.items():
@@ -32,10 +32,9 @@ def render(template, rng, dialect, *, has_parameters):
         sql = value if kind in words.PLAIN_TYPES else f"CAST({value} AS {kind})"
         literal = literal.replace(slot, sql)
         if has_parameters and kind in ("int", "numeric"):
-            fraction = Decimal if dialect == "postgres" else rng.choice([Decimal, float])
-            parameters.append(int(value) if kind == "int" else fraction(value))
-            sql = f"CAST(${len(parameters)} AS {kind})" if dialect == "postgres" else f"${len(parameters)}"
-        elif has_parameters and kind not in words.PLAIN_TYPES and dialect == "postgres":
+            parameters.append(int(value) if kind == "int" else Decimal(value))
+            sql = f"CAST(${len(parameters)} AS {kind})"
+        elif has_parameters and kind not in words.PLAIN_TYPES:
             parameters.append(value.strip("'"))
             sql = f"CAST(${len(parameters)} AS {kind})"
         sent = sent.replace(slot, sql)
@@ -45,9 +44,9 @@ def render(template, rng, dialect, *, has_parameters):
 class Expressions:
     """A scope is a list of the terms that an expression may use."""
 
-    def __init__(self, rng, dialect):
+    def __init__(self, rng):
         self.rng, self.numbers = rng, count(1)
-        self.kinds = words.COMPARABLE_TYPES if dialect == "postgres" else words.COMMON_TYPES
+        self.kinds = words.COMPARABLE_TYPES
 
     def chance(self, probability):
         return self.rng.random() < probability

@@ -39,9 +39,9 @@ class Statement(NamedTuple):
 class Queries(Expressions):
     """In all methods, `depth` limits the levels of subqueries, and `kinds` prescribes the output types."""
 
-    def __init__(self, rng, dialect, views):
-        super().__init__(rng, dialect)
-        self.dialect, self._views, self._common = dialect, views, {}
+    def __init__(self, rng, views):
+        super().__init__(rng)
+        self._views, self._common = views, {}
 
     def query(self, depth, kinds=None, outer=()):
         if depth and self.chance(0.12):

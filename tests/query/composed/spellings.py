@@ -31,8 +31,7 @@ class Spellings(Queries):
         forms = [self._first_rows, self._ranks, self._distinct_on, self._groups, self._matches]
         (form,) = self.rng.choices(forms, [2, 3, 2, 2, 3])
         columns = words.TABLES[words.SPELLED_TABLE]
-        kinds = [kind for kind in words.SPELLINGS if self.dialect == "postgres" or kind in self.kinds]
-        kind = self.rng.choice([*kinds, "numeric", "float8"])
+        kind = self.rng.choice([*words.SPELLINGS, "numeric", "float8"])
         column = next(Term(name, kind) for name in columns if columns[name] == kind)
         return form(self._rows(depth, column), column)
 
@@ -54,10 +53,8 @@ class Spellings(Queries):
             value = self.rng.choice(forms)
         where = self.where(depth, scope) if self.chance(0.5) else ""
         partition = self.rng.choice([f"{alias}.{name}" for name in ("k", "id % 2", "id / 8", "f", "n")])
-        # Only PostgreSQL's dialect converts floats to strings.
         # The prefix keeps the comparison from taking the string for JSON, which it compares by value.
-        spelled = value if self.dialect == "postgres" or column.kind == "numeric" else f"{alias}.k"
-        outputs = f"{alias}.id AS c0, ('=' || CAST({spelled} AS text)) AS c1"
+        outputs = f"{alias}.id AS c0, ('=' || CAST({value} AS text)) AS c1"
         return Rows(f"FROM {source}{where}", f"{alias}.id", Term(value, column.kind), partition, outputs)
 
     def _spelling(self, kind):

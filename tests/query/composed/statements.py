@@ -24,8 +24,6 @@ FORMS = {
     "random_write": 1,
 }
 """The methods of `Statements` that return a statement, with their shares in percent."""
-POSTGRES_FORMS = "effect", "failure_behind_limit"
-"""Only PostgreSQL defines their outcome."""
 
 
 def definition(table):
@@ -74,8 +72,7 @@ def _updates_three_rows(returned, before, after):
 
 class Statements(Spellings, Effects, Writes):
     def form(self):
-        forms = [each for each in FORMS if self.dialect == "postgres" or each not in POSTGRES_FORMS]
-        return self.rng.choices(forms, [FORMS[each] for each in forms])[0]
+        return self.rng.choices(list(FORMS), FORMS.values())[0]
 
     def statement(self, form):
         return getattr(self, form)(self.rng.choice([0, 1, 1, 1, 2, 2, 3]))

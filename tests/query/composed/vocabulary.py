@@ -68,8 +68,6 @@ COMPARABLE_TYPES = tuple(kind for kind in VALUES if kind != "json")
 """Any term can be sorted or grouped, so queries read ``json`` through `JSON_VIEW`."""
 PLAIN_TYPES = "int", "numeric", "text", "boolean"
 """Their literals need no cast."""
-COMMON_TYPES = *PLAIN_TYPES, "float8", "date"
-"""Both dialects have the same forms for them."""
 ORDERED_TYPES = [
     kind for kind in COMPARABLE_TYPES if kind not in ("boolean", "jsonb", "uuid", "bytea", "cidr")
 ]

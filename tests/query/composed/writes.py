@@ -33,7 +33,7 @@ class Writes(Queries):
             sql += f", {', '.join(words.KEYS[table])}"
         if table == words.SERIAL_TABLE:
             sql += ", no"
-        if self.dialect == "postgres" and "ON CONFLICT" in sql and self.chance(0.4):
+        if "ON CONFLICT" in sql and self.chance(0.4):
             sql += ", xmax = 0 AS is_new"
         return Statement(sql, is_sorted=True, table=table)
 
@@ -123,7 +123,7 @@ class Writes(Queries):
         """Return a write that converts, compares or computes with the values of uncorrelated subqueries."""
         table, item, scope, columns = self._target()
         depth = min(depth, 2) // 2
-        if self.dialect == "postgres" and self.chance(0.06):
+        if self.chance(0.06):
             # Only a numeric without a scale keeps all the digits of a converted float.
             value = self._subquery(0, self.rng.choice(["real", "float8"]), (), is_inexact=True)
             return Statement(f"UPDATE prices SET n = {value.sql}", table="prices")
@@ -143,7 +143,7 @@ class Writes(Queries):
         return self._write(f"UPDATE {item} SET {assignments}{where}", table, scope)
 
     def _assigned(self, depth, kind, row):
-        others = words.ASSIGNABLE.get(kind) if self.dialect == "postgres" else None
+        others = words.ASSIGNABLE.get(kind)
         if not others or self.chance(0.5):
             return self._computed(depth, kind, row)
         return self._subquery(depth, self.rng.choice(others), row, is_inexact=kind != "text").sql

@@ -4,7 +4,7 @@ import crescando
 
 
 def test_a_write_concatenates_two_parameters():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE files (id int PRIMARY KEY, content bytea)")
         store.sql("INSERT INTO files VALUES (1, 'a')")
         for number, sql in enumerate(

@@ -1,4 +1,4 @@
-"""An error of PostgreSQL's dialect is a `PostgresError`, and also has the class of its condition."""
+"""An error of a translation is a `PostgresError`, and also has the class of its condition."""
 
 import pickle
 from contextlib import closing
@@ -20,7 +20,7 @@ from crescando.errors import (
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql("CREATE TABLE orders (id int PRIMARY KEY, cents int, name text)")
         yield opened
 

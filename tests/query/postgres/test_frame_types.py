@@ -1,4 +1,4 @@
-"""The types that data frames give to computed numerics in PostgreSQL's dialect."""
+"""The types that data frames give to computed numerics."""
 
 from decimal import Decimal
 
@@ -68,7 +68,7 @@ EXACT = [
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql("CREATE TABLE t (i int PRIMARY KEY, g int, b bigint, price numeric(8, 2), v numeric)")
         opened.sql("INSERT INTO t VALUES (1, 1, 10, 0.1, 0.5), (2, 1, 21, 2, 1e-25), (4, 2, 5, 9.99, 7)")
         opened.sql(f"CREATE VIEW means AS {MEANS}")
@@ -141,7 +141,7 @@ def test_a_replaced_view_has_the_types_of_its_new_query(store):
 
 
 def test_partitions_and_transactions_keep_the_types():
-    with crescando.open(dialect="postgres", storages=3, replication=1) as store:
+    with crescando.open(storages=3, replication=1) as store:
         store.sql("CREATE TABLE t (i int PRIMARY KEY)")
         store.sql("INSERT INTO t SELECT generate_series(1, 30)")
         check_frames(store.stream("SELECT i / 7.0 FROM t").read_all(), np.float64)

@@ -9,7 +9,7 @@ from crescando.errors import PostgresError
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, s text, a int[])")
         opened.sql_many("INSERT INTO t VALUES (?, ?, ?)", [(1, "one", [1, 2, 3]), (2, "?", None)])
         opened.sql_many("INSERT INTO t (id, s) VALUES (:id, :s)", [{"s": ":id", "id": 3}])

@@ -1,4 +1,4 @@
-"""What PostgreSQL's dialect lacks is refused by its name."""
+"""An unsupported feature of PostgreSQL is refused by its name."""
 
 import pytest
 
@@ -14,7 +14,7 @@ REFUSED = {
 
 
 def test_a_missing_feature_is_named():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (a int)")
         for name, statement in REFUSED.items():
             with pytest.raises(PostgresError, match=f"^{name} is not supported") as raised:

@@ -14,7 +14,7 @@ READ, INSERT = "SELECT * FROM t WHERE id = $1", "INSERT INTO t (id, at) VALUES (
 
 @pytest.fixture(params=[1, 3])
 def store(request):
-    with crescando.open(storages=request.param, replication=1, dialect="postgres") as opened:
+    with crescando.open(storages=request.param, replication=1) as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, at timestamptz)")
         for key in range(3):
             opened.sql_nowait(INSERT, (key, "2024-01-01 00:00")).result()

@@ -1,4 +1,4 @@
-"""Forms of the default dialect that PostgreSQL's accepts with the same results, or refuses as clearly."""
+"""Short forms that PostgreSQL lacks, and the places where a parameter is refused."""
 
 import datetime as dt
 
@@ -10,27 +10,25 @@ from crescando.errors import ReadFailedError, SqlError
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(storages=3, replication=1, dialect="postgres") as opened:
+    with crescando.open(storages=3, replication=1) as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, n int, a int[])")
         opened.sql("INSERT INTO t VALUES (1, 5, '{5,6}'), (2, NULL, '{7,NULL}'), (3, 1, NULL)")
         yield opened
 
 
 @pytest.mark.parametrize(
-    "call",
+    ("call", "values"),
     [
-        "array_get(a, 2)",
-        "array_get(a, id - 1)",
-        "array_has(a, 5)",
-        "array_has(a, n)",
-        "array_of(id, n)",
-        "array_get(array_of(n, 9), id)",
+        ("array_get(a, 2)", [6, None, None]),
+        ("array_get(a, id - 1)", [None, 7, None]),
+        ("array_has(a, 5)", [True, None, None]),
+        ("array_has(a, n)", [True, None, None]),
+        ("array_of(id, n)", [[1, 5], [2, None], [3, 1]]),
+        ("array_get(array_of(n, 9), id)", [5, 9, None]),
     ],
 )
-def test_array_functions(store, call):
-    query = f"SELECT id, {call} AS x FROM t"
-    with store.subsession(dialect="crescando") as session:
-        expected = sorted(session.sql(query).rows())
+def test_array_functions(store, call, values):
+    query, expected = f"SELECT id, {call} AS x FROM t", list(enumerate(values, 1))
     assert sorted(store.sql(query).rows()) == expected
     store.sql("DROP VIEW IF EXISTS v")
     store.sql(f"CREATE VIEW v AS {query}")

@@ -1,4 +1,4 @@
-"""``atomic_statements=False`` in PostgreSQL's dialect, and the methods that the handles of writes share."""
+"""SQL with ``atomic_statements=False``, and the methods that the handles of writes share."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from crescando.errors import RowsRejectedError
 
 @pytest.fixture(scope="module")
 def shared():
-    with crescando.open(storages=3, replication=1, dialect="postgres", atomic_statements=False) as opened:
+    with crescando.open(storages=3, replication=1, atomic_statements=False) as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
         yield opened
 

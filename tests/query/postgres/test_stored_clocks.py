@@ -6,6 +6,7 @@ import pytest
 
 import crescando
 from crescando.errors import PostgresError
+from tests.stored_sql import stored_view
 
 FIRST, SECOND = dt.date(2024, 1, 1), dt.date(2024, 1, 2)
 LATE = "timestamptz '2024-01-01 23:30Z'"
@@ -13,7 +14,7 @@ LATE = "timestamptz '2024-01-01 23:30Z'"
 
 @pytest.fixture(params=[1, 3])
 def store(request):
-    with crescando.open(dialect="postgres", storages=request.param, replication=1) as store:
+    with crescando.open(storages=request.param, replication=1) as store:
         store.sql("SET TIME ZONE 'Asia/Tokyo'")
         store.sql(
             f"CREATE TABLE sold (id int PRIMARY KEY, at timestamptz DEFAULT {LATE}, d date DEFAULT {LATE})"
@@ -42,7 +43,7 @@ def test_repeated_statements_follow_the_setting(store):
 
 def test_sessions_without_a_zone_use_utc(store):
     store.table("sold").insert([{"id": 1}]).result()
-    with store.subsession(dialect="crescando") as other:
+    with store.session("other") as other:
         other.sql("INSERT INTO sold (id) VALUES (2)")
         assert values(other, "SELECT DISTINCT d FROM days") == [FIRST]
     assert values(store, "SELECT d FROM sold ORDER BY id") == [SECOND, FIRST, FIRST]
@@ -50,7 +51,7 @@ def test_sessions_without_a_zone_use_utc(store):
 
 def test_a_backup_does_not_fix_the_zone(store, tmp_path):
     crescando.backup(store, tmp_path / "backup")
-    with crescando.open(dialect="postgres") as restored:
+    with crescando.open() as restored:
         crescando.restore(restored, tmp_path / "backup")
         for n, (zone, day) in enumerate([("UTC", FIRST), ("Europe/Berlin", SECOND)], 1):
             restored.sql(f"SET TIME ZONE '{zone}'")
@@ -68,8 +69,7 @@ def test_checks_and_generated_columns_keep_the_zone_of_their_creator(store):
 
 
 def test_definitions_without_the_marker_keep_their_zone(store):
-    with store.subsession(dialect="crescando") as other:
-        other.sql("CREATE VIEW utc_days AS SELECT CAST(at AS date) AS d FROM sold")
+    stored_view(store, "utc_days", "SELECT CAST(at AS date) AS d FROM sold")
     assert values(store, "SELECT d FROM utc_days") == [FIRST]
 
 
@@ -96,7 +96,7 @@ def test_an_update_refuses_a_default_with_a_sequence_and_the_clock(store):
 
 
 def test_all_replicas_store_one_time():
-    with crescando.open(dialect="postgres", storages=3, replication=3) as store:
+    with crescando.open(storages=3, replication=3) as store:
         store.sql("CREATE TABLE audit (id int PRIMARY KEY, at timestamptz DEFAULT clock_timestamp())")
         store.sql("INSERT INTO audit (id) VALUES (1), (2)")
         store.sql("UPDATE audit SET at = DEFAULT WHERE id = 1")

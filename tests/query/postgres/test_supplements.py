@@ -68,7 +68,7 @@ ERRORS = {
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one partition", "three partitions"])
 def store(request):
-    with crescando.open(dialect="postgres", storages=request.param, replication=1) as store:
+    with crescando.open(storages=request.param, replication=1) as store:
         for statement in SETUP.split(";"):
             store.sql(statement)
         yield store

@@ -47,7 +47,7 @@ def oracle():
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql(TABLE)
         opened.sql(ROW)
         yield opened

@@ -19,7 +19,7 @@ VERBS = ("INSERT OR REPLACE", "REPLACE", "INSERT OR IGNORE")
 
 @pytest.fixture(params=[1, 3])
 def store(request):
-    with crescando.open(storages=request.param, replication=1, dialect="postgres") as opened:
+    with crescando.open(storages=request.param, replication=1) as opened:
         for name, columns in TABLES.items():
             opened.sql(f"CREATE TABLE {name} ({columns})")
         yield opened
@@ -155,7 +155,7 @@ def test_a_merge_loads_many_rows_into_a_table_of_its_transaction(store):
 
 
 def test_executemany_returns_the_rows_of_a_replace():
-    with closing(dbapi.connect(dialect="postgres")) as connection:
+    with closing(dbapi.connect()) as connection:
         cursor = connection.cursor()
         cursor.execute("CREATE TABLE t (id int PRIMARY KEY, flag boolean)")
         cursor.executemany("REPLACE INTO t VALUES ($1, $2) RETURNING flag", [(1, 0), (1, 1)])

@@ -14,7 +14,7 @@ COUNT = "WITH u AS (UPDATE a SET n = n + $1 WHERE x = 1 RETURNING n) SELECT n FR
 
 @pytest.fixture
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql("CREATE TABLE a (x int PRIMARY KEY, n int)")
         opened.sql("CREATE TABLE b (x int PRIMARY KEY CHECK (x <> 3), n int)")
         opened.sql("INSERT INTO a VALUES (1, 0), (2, 0), (3, 0)")

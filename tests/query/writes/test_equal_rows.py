@@ -21,11 +21,9 @@ def value(session, query):
     return session.sql(query).rows()[0][0]
 
 
-@quick_cover
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize("options", [None, {}, {"locks": True}], ids=["alone", "optimistic", "locking"])
-def test_each_row_draws_for_itself(store, dialect, options):
-    session = store.subsession(dialect=dialect)
+def test_each_row_draws_for_itself(store, options):
+    session = store.subsession()
     session.sql("DROP TABLE IF EXISTS bag")
     session.sql(
         "CREATE TABLE bag (g int, x float8 DEFAULT random(), y float8 GENERATED ALWAYS AS (x * 2) STORED)"
@@ -48,11 +46,10 @@ def test_each_row_draws_for_itself(store, dialect, options):
 
 @quick_cover
 @pytest.mark.parametrize("engine", ["scan", "kv"])
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize("limit", [(write_paths, "BUSY_ROWS"), (write_paths, "CHANGED_MAX")])
-def test_a_write_that_is_too_large_to_number_is_merged_or_warns(dialect, limit, engine, monkeypatch, caplog):
+def test_a_write_that_is_too_large_to_number_is_merged_or_warns(limit, engine, monkeypatch, caplog):
     monkeypatch.setattr(*limit, 500)
-    with crescando.open(spec=ClusterSpec(engine=engine), dialect=dialect) as store:
+    with crescando.open(spec=ClusterSpec(engine=engine)) as store:
         store.sql("CREATE TABLE bag (g int, x float8)")
         store.sql("INSERT INTO bag SELECT greatest(n, 200), 2 FROM generate_series(1, 700) n")
         store.sql("UPDATE bag SET x = 3 WHERE random() < 0.2")

@@ -45,8 +45,11 @@ def test_rows_are_returned_in_order(store, verb, clause, keeps_existing):
 @pytest.mark.parametrize("assignments", ["v = excluded.v", "v = excluded.v, u = excluded.u"])
 def test_a_repeated_key_is_returned_each_time(store, assignments):
     rows = [(key, n) for n, key in enumerate([7, 2, 7, 9, 2, 7, 1])]
-    upsert = f"VALUES {str(rows)[1:-1]} ON CONFLICT (k) DO UPDATE SET {assignments}"
+    upsert = (
+        f"SELECT * FROM (VALUES {str(rows)[1:-1]}) ORDER BY 2 ON CONFLICT (k) DO UPDATE SET {assignments}"
+    )
     assert store.sql(f"INSERT INTO t (k, v) {upsert} RETURNING k, v").rows() == rows
+    assert store.sql(f"REPLACE INTO t (k, v) VALUES {str(rows)[1:-1]} RETURNING k, v").rows() == rows
 
 
 def test_the_accepted_rows_of_a_partial_write_are_in_order(store):

@@ -9,7 +9,7 @@ from crescando.query.writes import join_keys
 @pytest.mark.real_thresholds
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_join_key_that_changes_after_it_was_read_is_followed(monkeypatch, has_written):
-    with crescando.open(dialect="postgres") as store, store.subsession() as other:
+    with crescando.open() as store, store.subsession() as other:
         store.sql("CREATE TABLE seats (id int PRIMARY KEY, n int)")
         store.sql("INSERT INTO seats VALUES (1, 0), (2, 0)")
         store.sql("CREATE TABLE tickets AS SELECT 1 AS seat")

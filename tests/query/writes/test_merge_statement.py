@@ -1,4 +1,4 @@
-"""MERGE with fixed results, in both dialects, for each way to run it."""
+"""MERGE with fixed results, for each way to run it."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
@@ -33,9 +33,9 @@ def create(store, key="PRIMARY KEY"):
     store.sql("INSERT INTO s VALUES (2, 5), (3, NULL), (4, 7)")
 
 
-@pytest.fixture(params=["crescando", "postgres"])
-def store(request):
-    with crescando.open(dialect=request.param) as opened:
+@pytest.fixture
+def store():
+    with crescando.open() as opened:
         yield opened
 
 
@@ -145,7 +145,6 @@ def test_invalid_statements_are_refused(store):
 
 
 @pytest.mark.parametrize("path", [nullcontext, all_large])
-@pytest.mark.parametrize("store", ["postgres"], indirect=True)
 def test_defaults_sequences_and_generated_columns(store, path):
     create(store)
     store.sql("CREATE SEQUENCE numbers START 100")
@@ -261,7 +260,7 @@ def test_concurrent_statements_lose_no_update(store):
     assert rows(store) == [(1, 10, "a"), (2, 38, "b"), (3, 48, None)]
 
 
-def test_old_and_new_rows_and_parameters_in_the_default_dialect():
+def test_old_and_new_rows_and_parameters():
     statement = f"""{INTO} AND t.id < ? WHEN MATCHED AND m > ? THEN UPDATE SET w = ? WHEN MATCHED THEN DELETE
         WHEN NOT MATCHED THEN INSERT (id, n) VALUES (id, ?) RETURNING merge_action(), old.w, new.w, m"""
     with crescando.open() as store:

@@ -42,24 +42,18 @@ class Pipe:
         monkeypatch.setattr(StagedPart, "_write_converted", writing)
 
 
-@pytest.fixture(scope="module", params=[{}, {"dialect": "postgres"}], ids=["default", "postgres"])
-def shared(request):
-    with crescando.open(storages=2, timeout_s=60, **request.param) as store:
-        yield store, bool(request.param)
+@pytest.fixture(scope="module")
+def shared():
+    with crescando.open(storages=2, timeout_s=60) as store:
+        yield store
 
 
 @pytest.fixture
 def store(shared):
-    store, _ = shared
-    store.sql("DROP TABLE IF EXISTS source, target")
-    store.sql("CREATE TABLE source (id BIGINT PRIMARY KEY, word TEXT)")
-    store.table("source").insert({"id": np.arange(N_ROWS), "word": [word for _, word in SOURCE]}).result()
-    return store
-
-
-@pytest.fixture
-def is_postgres(shared):
-    return shared[1]
+    shared.sql("DROP TABLE IF EXISTS source, target")
+    shared.sql("CREATE TABLE source (id BIGINT PRIMARY KEY, word TEXT)")
+    shared.table("source").insert({"id": np.arange(N_ROWS), "word": [word for _, word in SOURCE]}).result()
+    return shared
 
 
 @pytest.fixture
@@ -95,17 +89,15 @@ def test_a_small_result_is_one_write(store, pipe, n_rows):
     assert rows_of(store, "SELECT * FROM target") == SOURCE[:n_rows]
 
 
-def test_omitted_columns_continue_across_pages(store, pipe, is_postgres):
-    if is_postgres:
-        store.sql("CREATE SEQUENCE tickets")
-    ticket = "nextval('tickets')" if is_postgres else "1"
+def test_omitted_columns_continue_across_pages(store, pipe):
+    store.sql("CREATE SEQUENCE tickets")
     store.sql(
         "CREATE TABLE target (n BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, id BIGINT UNIQUE, "
-        f"ticket BIGINT DEFAULT (10 * {ticket}), total BIGINT GENERATED ALWAYS AS (n + id) STORED, "
+        "ticket BIGINT DEFAULT (10 * nextval('tickets')), total BIGINT GENERATED ALWAYS AS (n + id) STORED, "
         "at TIMESTAMPTZ DEFAULT now(), kind TEXT DEFAULT 'copy')"
     )
     assert store.sql("INSERT INTO target (id) SELECT id FROM source ORDER BY id").affected == pipe.n_staged
-    expected = [(n + 1, n, 10 * n * is_postgres + 10, 2 * n + 1, "copy") for n in range(N_ROWS)]
+    expected = [(n + 1, n, 10 * n + 10, 2 * n + 1, "copy") for n in range(N_ROWS)]
     assert rows_of(store, "SELECT n, id, ticket, total, kind FROM target") == expected
     assert store.sql("SELECT count(DISTINCT at) FROM target").rows() == [(1,)]
 
@@ -201,7 +193,7 @@ def test_an_upsert_of_many_pages_returns_its_rows(store, pipe):
 
 
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
-def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, is_postgres, ending, monkeypatch):
+def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, ending, monkeypatch):
     monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
     store.sql("BEGIN")
     try:
@@ -217,10 +209,8 @@ def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, is_postgre
     assert pipe.lead_max < 3 * SMALL_ROWS
     if ending == "COMMIT":
         assert rows_of(store, "SELECT * FROM target") == sorted(2 * SOURCE)
-    elif is_postgres:
-        assert "target" not in store.tables()
     else:
-        assert rows_of(store, "SELECT * FROM target") == []
+        assert "target" not in store.tables()
 
 
 def test_a_transaction_loads_the_table_that_it_reads(store, pipe, monkeypatch):

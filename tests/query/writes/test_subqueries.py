@@ -1,4 +1,4 @@
-"""The subqueries of writes in the store's dialect: their types, their errors and their plans."""
+"""The subqueries of writes: their types, their errors and their plans."""
 
 from decimal import Decimal
 
@@ -29,11 +29,11 @@ def store(shared):
     return shared
 
 
-def test_a_result_adapts_where_its_type_does_not_fit(store):
+def test_a_result_is_converted_to_the_type_of_its_column(store):
     first = "FROM shops WHERE id = 1"
     result = store.sql(
         f"UPDATE t SET price = price + (SELECT factor {first}), n = (SELECT max(factor) FROM shops) "
-        f"WHERE coalesce(day, (SELECT day {first})) < (SELECT day {first}) RETURNING price, n"
+        f"WHERE coalesce(day, (SELECT day::date {first})) < (SELECT day::date {first}) RETURNING price, n"
     )
     assert result.rows() == [(Decimal("2.50"), 2)]
 
@@ -79,7 +79,7 @@ def test_several_joins_read_one_state(store, monkeypatch):
 
 
 def test_a_subquery_takes_its_type_from_a_parameter():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE tasks (id int PRIMARY KEY, due date)")
         store.sql("INSERT INTO tasks VALUES (1, NULL)")
         store.sql("UPDATE tasks SET due = CASE WHEN id = 1 THEN (SELECT $1::date) END", ["2024-01-02"])

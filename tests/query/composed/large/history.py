@@ -114,7 +114,7 @@ class History(ExitStack):
 
     def _open(self):
         spec = ClusterSpec(storages=self._n_storages, replication=self._replication, scan_threads=2)
-        store = crescando.open(self._path, sync="os", spec=spec, dialect="postgres", timeout_s=_TIMEOUT_S)
+        store = crescando.open(self._path, sync="os", spec=spec, timeout_s=_TIMEOUT_S)
         self._store = self.enter_context(store)
         store.sql(self._zone)
 
@@ -178,7 +178,7 @@ class History(ExitStack):
         for shape in self._shapes + [self._rng.random() for _ in range(SHAPES - len(self._shapes))]:
             for _ in range(self._rng.choice([1, 1, MEMBERS_MIN])):
                 query = LargeQueries(Random(shape), self._values).statement()
-                sql, _, _ = render(query.sql, Random(shape), "postgres", has_parameters=False)
+                sql, _, _ = render(query.sql, Random(shape), has_parameters=False)
                 reads.append(Read(sql, query.is_sorted))
         return [*map(Read, (*probes(self._values), *FAILING)), *filter(self._is_feasible, reads)]
 

@@ -127,8 +127,17 @@ class LargeQueries(Queries):
     """Generators with equal `rng` give the same query, with other constants from `values`."""
 
     def __init__(self, rng, values):
-        super().__init__(rng, "postgres", {})
-        self.kinds = [*words.COMMON_TYPES, "timestamp", "timestamptz", "interval", "jsonb", "grade"]
+        super().__init__(rng, {})
+        self.kinds = [
+            *words.PLAIN_TYPES,
+            "float8",
+            "date",
+            "timestamp",
+            "timestamptz",
+            "interval",
+            "jsonb",
+            "grade",
+        ]
         self._values, self._tables = values, {}
 
     def statement(self):

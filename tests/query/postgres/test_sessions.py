@@ -1,9 +1,7 @@
-"""PostgreSQL's dialect in sessions, transactions, snapshots and DB-API connections."""
+"""Parameters, translations and results of SQL in sessions, transactions, snapshots and the DB-API."""
 
 import asyncio
 import datetime as dt
-import subprocess
-import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +17,6 @@ from crescando.errors import (
     ConstraintError,
     CrescandoError,
     PostgresError,
-    SpecError,
     StatementError,
     TableChangedError,
 )
@@ -34,7 +31,6 @@ SETUP = (
     "(5000000000, 'abcd', NULL, 'Jan 8 1999', NULL, NULL, NULL, NULL)",
 )
 ROUNDED = "SELECT CAST(3.75 AS integer)"
-"""4 in PostgreSQL's dialect, and 3 in the store's."""
 
 CASES = [
     ("SELECT Id, price::int, code, length(code), 7 / 2, 2 ^ 3 FROM ITEMS ORDER BY price", ()),
@@ -68,7 +64,7 @@ CASES = [
 
 @pytest.fixture(scope="module")
 def shared():
-    with crescando.open(dialect="postgres", timeout_s=50) as store:
+    with crescando.open(timeout_s=50) as store:
         yield store
 
 
@@ -112,20 +108,12 @@ def test_results_equal_those_of_postgresql(store):
     assert [outcome(lambda *x: store.sql_nowait(*x).result(), *case) for case in CASES] == wanted
 
 
-def test_the_dialect_is_inherited_and_can_be_overridden(store):
+def test_every_kind_of_session_translates_its_statements(store):
     with store.pin("items") as pinned, store.begin() as tx, store.subsession() as sub:
         for each in (store, store.session("a"), sub, tx):
             assert each.sql(ROUNDED).rows() == [(4,)]
         assert pinned.sql("SELECT price::int FROM ITEMS WHERE id = $1", ["1"]).rows() == [(4,)]
     assert store.run_transaction(lambda tx: tx.sql(ROUNDED).rows()) == [(4,)]
-    with store.subsession(dialect="crescando") as sub, store.session("b", dialect="crescando") as other:
-        assert sub.sql(ROUNDED).rows() == other.sql(ROUNDED).rows() == [(3,)]
-        assert (store.dialect, sub.dialect) == ("postgres", "crescando")
-        with pytest.raises(SpecError, match="already open with dialect='crescando'"):
-            store.session("b", dialect="postgres")
-    for opening in (crescando.open, store.subsession):
-        with pytest.raises(SpecError, match="dialect must be"):
-            opening(dialect="mysql")
 
 
 @pytest.mark.parametrize(
@@ -274,11 +262,6 @@ def test_dbapi(store):
             with pytest.raises(kind):
                 connection.execute(statement)
     assert store.sql("SELECT count(*) FROM items").rows() == [(3,)]
-    name = ":memory:dialects"
-    with dbapi.connect(name, dialect="postgres") as first, dbapi.connect(name, autocommit=True) as second:
-        assert [each.execute(ROUNDED).fetchone() for each in (first, second)] == [(4,), (3,)]
-    with pytest.raises(dbapi.ProgrammingError, match="dialect must be"):
-        dbapi.connect(dialect="mysql")
 
 
 def test_the_server_does_not_translate_twice(store):
@@ -289,20 +272,10 @@ def test_the_server_does_not_translate_twice(store):
 
 def test_a_client_of_a_served_store(store, tmp_path):
     assert main(["certs", "init", "--dir", str(tmp_path)]) == 0
-    with crescando.connect(store.serve(tls=tmp_path), tls=tmp_path, dialect="postgres") as client:
+    with crescando.connect(store.serve(tls=tmp_path), tls=tmp_path) as client:
         assert client.sql(ROUNDED).rows() == [(4,)]
 
 
 def test_a_statement_must_be_a_string(shared):
     with pytest.raises(StatementError, match="must be a str"):
         shared.sql(b"SELECT 1")
-
-
-@pytest.mark.slow
-def test_the_default_dialect_does_not_load_the_translator():
-    program = (
-        "import sys, crescando\n"
-        "with crescando.open() as store: store.sql('CREATE TABLE t (a INT)')\n"
-        "assert 'crescando.query.postgres.executor' not in sys.modules"
-    )
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=50)
