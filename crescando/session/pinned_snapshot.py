@@ -72,6 +72,15 @@ class Pinned(pin.Pinned):
         """Execute a query on the snapshot, and return the pages of its result; see `Session.stream`."""
         return self._executors.stream(self._dialect, text, params, timeout_s)
 
+    def _run_stored(self, query: str, params: Params, timeout_s: float | None) -> Answer:
+        """Like `sql`, for a generated query in the store's grammar."""
+        answer: Answer = self._executors.of(NATIVE).run(query, params, timeout_s)
+        return answer
+
+    def _stream_stored(self, query: str, params: Params, timeout_s: float | None) -> AnswerStream:
+        """Like `stream`, for a generated query in the store's grammar."""
+        return self._executors.stream(NATIVE, query, params, timeout_s)
+
     @cached_property
     def _executors(self) -> Executors:
         return Executors(self._queries)

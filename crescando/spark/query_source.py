@@ -2,6 +2,8 @@
 
 Most queries run again in each action, with whatever Spark pushes down. One that could then return other rows
 runs only once, on the driver, and its result is kept for the frame. Both are read page by page.
+
+The statements around a view are in the store's grammar, like the predicates that they contain.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from crescando.spark.files import can_ship, once, ship, shipped_file
 from crescando.spark.key_order import SAMPLES_PER_INTERVAL, bounds_of, has_exact_constants
 from crescando.spark.selection import Fragment, Selection, SortKey, interval_filters
 from crescando.spark.snapshots import Snapshot, check_where
+from crescando.spark.views import relation_of
 from crescando.types import Position
 
 logger = logging.getLogger(__name__)
@@ -95,14 +98,14 @@ class QueryPartition:
         snapshot = Snapshot.decode(self.snapshot)
         with snapshot.opened() as pinned:
             sql, params = self.selection.statement(self.relation)
-            return snapshot.clock.run(partial(pinned.sql, sql, params, timeout_s=snapshot.timeout_s))
+            return snapshot.clock.run(partial(pinned._run_stored, sql, params, snapshot.timeout_s))
 
     def pages(self) -> Generator[Answer]:
         """Run the query and yield its pages."""
         snapshot = Snapshot.decode(self.snapshot)
         with snapshot.opened() as pinned:
             sql, params = self.selection.statement(self.relation)
-            start = partial(pinned.stream, sql, params, timeout_s=snapshot.timeout_s)
+            start = partial(pinned._stream_stored, sql, params, snapshot.timeout_s)
             with snapshot.clock.run(start) as stream:
                 for page in stream:
                     yield page
@@ -165,15 +168,15 @@ class QuerySource:
 
         self._snapshot, view = snapshot, snapshot.schema
         self.name = view.name
-        # A line break ends any comment.
-        self._relation = quoted(view.name) if view in snapshot.ticket.tables else f"({view.view}\n) AS query"
         catalog = {each.name: each for each in (*snapshot.entries, *snapshot.ticket.tables)}
-        self._own_order = repeatable_order(self._relation, catalog, is_trusted=snapshot.rerun)
-        self._is_repeatable = not snapshot.rerun or repeatable_order(self._relation, catalog) is not None
+        self._relation = relation_of(catalog[view.name], view)
+        self._own_order = repeatable_order(view.name, catalog, is_trusted=snapshot.rerun)
+        self._is_repeatable = not snapshot.rerun or repeatable_order(view.name, catalog) is not None
         if isinstance(where, Expr):
             raise SpecError(f"{view.name!r} is a view: pass the predicate as an SQL string")
         if where is not None:
             check_where(view, expr(where))
+            # A line break ends any comment.
             self._relation = f"(SELECT * FROM {self._relation} WHERE {where}\n) AS matching"
             if has_draws(expr(where)):
                 self._own_order = None

@@ -29,6 +29,7 @@ from crescando.spark.predicates.predicate import Predicate
 from crescando.spark.predicates.resolution import resolve_predicate
 from crescando.spark.predicates.sessions import ClassicSession
 from crescando.spark.types import check_read
+from crescando.spark.views import view_of_query, with_frame_types, with_sized_numerics
 from crescando.sql.clock import Clock
 from crescando.types import ProcessId
 
@@ -56,11 +57,13 @@ class Snapshot(msgspec.Struct, frozen=True):
     Attributes
     ----------
     schema : TableSchema
-        That of the table or view. A query has that of a view.
+        That of the table or view, with the types that Spark reads. A query has that of a view.
     time_s, seed
         These fix ``now()`` and ``random()``.
     parallelism : int or None
         Spark's default parallelism; None unless the optimizer rule took the snapshot.
+    entries : tuple of TableSchema
+        What SQL needs in addition to the pinned tables: schemas, types and the view of a query.
     frames : tuple of str
         The ids of the frames that share the pin.
     where : Predicate or None
@@ -143,18 +146,23 @@ def explained_expiry() -> Iterator[None]:
 def fetch_schema(options: ReadOptions) -> TableSchema:
     """Fetch the current schema of the table, view or query."""
     with connected(options.target, options.timeout_s) as store:
-        return _schema(store, options)
+        return _as_read(store, options, _schema(store, options))
 
 
 def _schema(store: Store[Any], options: ReadOptions) -> TableSchema:
     store.tables(timeout_s=options.timeout_s)  # This refreshes the cached catalog.
-    catalog = store._dispatcher.catalog()
     if options.query is not None:
-        from crescando.query.views import view_of_query  # Most reads need no SQL planner.
-
-        return view_of_query(options.query, catalog)
+        return view_of_query(store, options.query)
+    catalog = store._dispatcher.catalog()
     found = catalog.get(resolve_name(options.table, catalog, ignores_case=True))
     return found if found is not None and found.view else store.table(options.table).schema
+
+
+def _as_read(store: Store[Any], options: ReadOptions, schema: TableSchema) -> TableSchema:
+    """Return a definition with the types in which Spark reads its columns."""
+    schema = with_frame_types(schema)
+    # The columns of a stored view may be declared as strings in Spark's catalog.
+    return schema if options.query is None else with_sized_numerics(schema, store._dispatcher.catalog())
 
 
 def take_snapshot(options: ReadOptions) -> Snapshot:
@@ -172,19 +180,20 @@ def take_snapshots(reads: Sequence[ReadOptions], parallelism: int | None) -> lis
         names = [each.table for each in reads if each.query is None]
         names += [source.table for each in queries.values() for source in each.view_sources]
         pinned = store.pin(*names, lease_s=max(each.lease_s for each in reads), timeout_s=timeout_s)
+        schemas = {x: _as_read(store, x, queries.get(x) or pinned.ticket.schema(x.table)) for x in reads}
     time_s = time.time()
     return [
         Snapshot(
             target=each.target,
             timeout_s=each.timeout_s,
-            schema=queries.get(each) or pinned.ticket.schema(each.table),
+            schema=schemas[each],
             time_s=time_s,
             seed=new_seed(),
             parallelism=parallelism,
             ticket=pinned.ticket,
             ranges={table: tuple(ranges) for table, ranges in pinned._ranges.items()},
             holdings=tuple(pinned._holdings.items()),
-            entries=pinned._entries,
+            entries=(*pinned._entries, queries[each]) if each in queries else pinned._entries,
             rerun=each.rerun,
         )
         for each in reads

@@ -33,7 +33,7 @@ PREDICATES = [
     "ts < DATE'{next}' AND n % 2 = 0",
 ]
 AUDITS = {
-    "loaded": ("TIMESTAMP", "current_timestamp()"),
+    "loaded": ("TIMESTAMPTZ", "current_timestamp()"),
     "stamp": ("BIGINT", "unix_micros(now())"),
     "lot": ("DOUBLE", "rand() + n"),
     "token": ("TEXT", "uuid()"),
@@ -107,9 +107,8 @@ class JobProgram:
     def create_tables(self):
         name, store = self.name, self.store
         audits = "".join(f", {each} {AUDITS[each][0]}" for each in self.audits)
-        store.sql(
-            f"CREATE TABLE {name} (id BIGINT {'PRIMARY KEY' * self.has_key}, n BIGINT, ts TIMESTAMP{audits})"
-        )
+        key = "PRIMARY KEY" * self.has_key
+        store.sql(f"CREATE TABLE {name} (id BIGINT {key}, n BIGINT, ts TIMESTAMPTZ{audits})")
         earlier = self.rows(9, n_rows=40)
         store.table(name).insert([dict(zip(SCHEMA.names, row, strict=True)) for row in earlier]).result()
         self.parquet = self.spark.read.schema(SPARK_SCHEMA).parquet(self.put("earlier.parquet", earlier))

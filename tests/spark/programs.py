@@ -40,7 +40,7 @@ STRINGS = [
 ]
 UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a1"
 
-# Each column's type in PostgreSQL's dialect, and its values.
+# Each column's type in SQL, and its values.
 COLUMNS = {
     "flag": ("boolean", [True, False]),
     "small": ("smallint", [-(2**15), -1, 0, 1, 7, 2**15 - 1]),
@@ -70,15 +70,15 @@ FAMILIES = [NUMBERS, NUMBERS, TEXTS, TEXTS, TIMES, ["flag"], ["raw"]]
 OPERATORS = ["__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__", "eqNullSafe"]
 
 
-def create_table(postgres, name, n_rows=300):
+def create_table(store, name, n_rows=300):
     rng = random.Random(0)
-    postgres.sql(f"CREATE TYPE {name}_mood AS ENUM ('sad', 'ok', 'a')")
+    store.sql(f"CREATE TYPE {name}_mood AS ENUM ('sad', 'ok', 'a')")
     columns = ", ".join(
         '"{}" {}'.format(x.replace('"', '""'), kind.format(name)) for x, (kind, _) in COLUMNS.items()
     )
-    postgres.sql(f"CREATE TABLE {name} (id bigint PRIMARY KEY, {columns})")
+    store.sql(f"CREATE TABLE {name} (id bigint PRIMARY KEY, {columns})")
     rows = [(n, *(rng.choice([None, *values]) for _, values in COLUMNS.values())) for n in range(n_rows)]
-    postgres.table(name).insert(rows).result()
+    store.table(name).insert(rows).result()
 
 
 def column(name):

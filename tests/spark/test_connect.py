@@ -103,7 +103,7 @@ from crescando.spark import configure, declare_tables
 
 logging.basicConfig(stream=sys.stdout, format="%(message).55s")
 Authority.create("certs").issue("client/app")
-store = crescando.open(dialect="postgres")
+store = crescando.open()
 store.sql("CREATE TABLE large AS SELECT i AS id FROM generate_series(1, 100000) AS i")
 store.sql("CREATE TABLE plans AS SELECT interval '1 month' AS unreadable")
 store.create_table(sys.argv[2], like={"id": [7]}, primary_key="id").insert({"id": 7}).result()

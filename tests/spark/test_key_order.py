@@ -20,27 +20,25 @@ def small_partitions(monkeypatch):
     monkeypatch.setattr(reading, "TASK_BYTES_MIN", 1)
 
 
-@pytest.fixture(scope="module")
-def postgres(store):
-    with store.subsession(dialect="postgres") as session:
-        create_table(session, "ordered")
-        yield session
+@pytest.fixture(scope="module", autouse=True)
+def ordered(store):
+    create_table(store, "ordered")
 
 
 @pytest.mark.parametrize("seed", range(scaled(20, 100)))
-def test_intervals_cover_the_table(postgres, at, seed):
+def test_intervals_cover_the_table(store, at, seed):
     first = NAMES[seed % len(NAMES)]
     others = random.Random(seed).sample([each for each in NAMES if each != first], seed % 5)
-    postgres.sql(
+    store.sql(
         f"CREATE TABLE ordered{seed} AS SELECT {', '.join([first, *others])}, id % 50 AS n FROM ordered"
     )
     check_partitions(at, f"ordered{seed}")
 
 
 @pytest.mark.parametrize("kind", ["date", "timestamp", "timestamptz"])
-def test_extreme_keys(postgres, at, kind):
+def test_extreme_keys(store, at, kind):
     values = "(ARRAY[NULL, '0001-01-01', '2024-01-01', '9999-12-31', '1582-10-10'])[id % 5 + 1]"
-    postgres.sql(f"CREATE TABLE ends_{kind} AS SELECT {values}::{kind} AS at, id AS n FROM ordered")
+    store.sql(f"CREATE TABLE ends_{kind} AS SELECT {values}::{kind} AS at, id AS n FROM ordered")
     check_partitions(at, f"ends_{kind}")
 
 
@@ -58,16 +56,16 @@ def check_partitions(at, table):
     return sizes
 
 
-def test_a_table_whose_keys_have_moved_is_divided_anew(postgres, at):
-    postgres.sql("CREATE TABLE moving AS SELECT id AS n FROM ordered")
+def test_a_table_whose_keys_have_moved_is_divided_anew(store, at):
+    store.sql("CREATE TABLE moving AS SELECT id AS n FROM ordered")
     sizes = check_partitions(at, "moving")
-    postgres.sql("DELETE FROM moving WHERE n < 3")
+    store.sql("DELETE FROM moving WHERE n < 3")
     assert check_partitions(at, "moving") == [sizes[0] - 3, *sizes[1:]]
-    postgres.sql("UPDATE moving SET n = n + 1000")
+    store.sql("UPDATE moving SET n = n + 1000")
     assert set(check_partitions(at, "moving")) == {42, 43}
 
 
-def test_a_partition_key_limits_the_ranges(postgres, at):
+def test_a_partition_key_limits_the_ranges(at):
     snapshot = take_snapshot(read_options({**at, "table": "ordered"}))
     for where, n_ranges in [("small = 7", 3), ("id = 7", 1)]:
         partitions = reading.TableSource(snapshot, where).partitions(Selection(columns=("id",)))

@@ -138,8 +138,7 @@ def test_any_column_matches_like_a_left_join(spark, at, table):
 
 @pytest.fixture(scope="module")
 def find(store):
-    with store.subsession(dialect="postgres") as postgres:
-        programs.create_table(postgres, "matched")
+    programs.create_table(store, "matched")
 
     def matching_ids(names, keys):
         matcher = matching.Matcher(names, ("id",), "snapshot", None)

@@ -26,8 +26,7 @@ class Comparison:
 
     def __init__(self, spark, store, at, generator):
         self.spark, name = spark, fresh("meanings")
-        with store.subsession(dialect="postgres") as postgres:
-            postgres.sql(f"CREATE TABLE {name} ({COLUMNS})")
+        store.sql(f"CREATE TABLE {name} ({COLUMNS})")
         self.table = store.table(name)
         self.table.insert(generator.rows(150)).result()
         self.no_more = spark.sparkContext._gateway.new_array(spark._jvm.String, 0)
@@ -118,7 +117,7 @@ def test_a_predicate_is_divided_only_at_its_outermost_conjunction(written, n_par
 
 
 @full_only
-@pytest.mark.parametrize("bug", ["zone doubts", "dialect doubts", "zone rules"])
+@pytest.mark.parametrize("bug", ["zone doubts", "semantics doubts", "zone rules"])
 def test_the_comparison_finds_a_planted_bug(spark, store, at, monkeypatch, bug):
     if bug == "zone rules":
         later = lambda *zone: definitions(*zone)._replace(from_local=definitions(*zone).to_local)  # noqa: E731
@@ -187,8 +186,7 @@ def test_every_function_with_a_namesake_in_spark_is_classified(spark):
 @pytest.fixture(scope="module")
 def schema(store):
     name = fresh("cases")
-    with store.subsession(dialect="postgres") as postgres:
-        postgres.sql(f"CREATE TABLE {name} ({COLUMNS})")
+    store.sql(f"CREATE TABLE {name} ({COLUMNS})")
     return store.table(name).schema
 
 
@@ -220,9 +218,8 @@ def test_a_long_list_of_times_is_translated(spark, schema):
 @full_only
 def test_a_view_refuses_another_spelling_like_its_table(spark, store, at):
     name, token = fresh("tokens"), "00000000-0000-0000-0000-00000000000a"
-    with store.subsession(dialect="postgres") as postgres:
-        postgres.sql(f"CREATE TABLE {name} (token uuid)")
-        postgres.sql(f"INSERT INTO {name} VALUES ('{token}')")
+    store.sql(f"CREATE TABLE {name} (token uuid)")
+    store.sql(f"INSERT INTO {name} VALUES ('{token}')")
     store.sql(f"CREATE VIEW {name}_view AS SELECT * FROM {name}")
     assert extract(spark, f"{name}_view", f"token = '{token}'", **at).count() == 1
     with pytest.raises(StatementError, match="as Spark shows"):
@@ -230,7 +227,7 @@ def test_a_view_refuses_another_spelling_like_its_table(spark, store, at):
 
 
 @pytest.mark.parametrize("is_remote", [False, True])
-def test_the_stores_dialect_works_unless_it_depends_on_the_zone(spark, schema, is_remote):
+def test_the_stores_syntax_works_unless_it_depends_on_the_zone(spark, schema, is_remote):
     session = RemoteSession(spark) if is_remote else session_of(spark)
     written, zoned = "strpos(\"s\", 'a') / 2 = 1", "dow(ts) = 1"
     assert resolve_predicate(zoned, schema, session).sql == zoned

@@ -23,7 +23,7 @@ class Visits:
     def __init__(self, spark, store, at):
         self.spark, self.store, self.name = spark, store, fresh("visits")
         self.options = {**at, "table": self.name}
-        store.sql(f"CREATE TABLE {self.name} (id bigint PRIMARY KEY, ts timestamp)")
+        store.sql(f"CREATE TABLE {self.name} (id bigint PRIMARY KEY, ts timestamptz)")
         store.sql(
             f"INSERT INTO {self.name} VALUES "
             "(1, '2026-03-01 23:30:00Z'), (2, '2026-03-02 11:00:00Z'), (3, '2026-03-02 23:30:00Z')"

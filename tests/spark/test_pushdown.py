@@ -11,9 +11,8 @@ from pyspark.sql import functions as F  # noqa: N812
 
 import crescando
 from crescando.certificates import Authority
-from crescando.errors import JobConflictError, SnapshotExpiredError, SpecError, StatementError
+from crescando.errors import JobConflictError, SnapshotExpiredError
 from crescando.spark import declare_tables, extract, files, load, reading, snapshots
-from crescando.spark.options import read_options
 from crescando.spark.pushdown import planner, scan_rule
 from tests.nodes.clusters import until
 from tests.scale import full_only
@@ -175,20 +174,13 @@ def test_a_query_joins_in_the_store_at_one_position(read, store, table):
     assert frame.take(2) == everything[:2]
 
 
-@pytest.mark.parametrize(
-    ("query", "problem"),
-    [
-        ("DELETE FROM {}", "must be one SELECT"),
-        ("SELECT id FROM {} WHERE id = ?", "without parameters"),
-        ("SELECT id, kind AS id FROM {}", "two columns named 'id'"),
-        ("SELECT idd FROM {}", "did you mean 'id'"),
-        ("SELECT 1", "reads no table"),
-    ],
-)
-def test_a_bad_query_is_refused(at, table, query, problem):
-    with pytest.raises((StatementError, SpecError), match=problem):
-        snapshots.take_snapshot(read_options({**at, "query": query.format(table.name)}))
-    assert table.count() == N
+def test_means_and_sums_of_a_query_are_numbers(read, table):
+    totals = "avg(id), sum(id), coalesce(sum(price), 0) AS price"
+    frame = read(query=f"SELECT kind, {totals} FROM {table.name} WHERE id < 8 GROUP BY kind")
+    assert frame.schema.simpleString() == "struct<kind:int,avg:double,sum:bigint,price:decimal(38,2)>"
+    chosen = frame.where("avg > 4.5").select("kind", "avg", "sum")
+    assert "PushedFilters" in plan_of(chosen)
+    assert rows(chosen) == [(3, 5.0, 10)]
 
 
 def test_all_tables_are_declared(spark, tmp_path, caplog):

@@ -31,11 +31,10 @@ SOURCES = [{"table": "programs"}] * 3 + [
 
 @pytest.fixture(scope="module")
 def parquet(spark, store, at, tmp_path_factory):
-    with store.subsession(dialect="postgres") as postgres:
-        create_table(postgres, "programs")
-        postgres.sql("CREATE TABLE programs_keyless AS SELECT * FROM programs")
-        postgres.sql("CREATE VIEW programs_view AS SELECT * FROM programs")
-        postgres.sql("CREATE TABLE programs_archive (id bigint PRIMARY KEY)")
+    create_table(store, "programs")
+    store.sql("CREATE TABLE programs_keyless AS SELECT * FROM programs")
+    store.sql("CREATE VIEW programs_view AS SELECT * FROM programs")
+    store.sql("CREATE TABLE programs_archive (id bigint PRIMARY KEY)")
     for name in ("programs", "programs_archive"):
         spark.catalog.createTable(name, source="crescando", **at, table=name, lease_s="3600")
     path = str(tmp_path_factory.mktemp("programs") / "rows")

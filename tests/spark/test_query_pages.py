@@ -17,7 +17,7 @@ COLUMNS = {
     "s text": ["", "a", "é", "it's", "Z"],
     "d date": [date(1, 1, 1), date(2024, 2, 29)],
     "m decimal(12,5)": [Decimal("-0.00001"), Decimal("1.50000")],
-    "t timestamp": [datetime(2024, 1, 1, 0, 0, 0, 1, UTC), datetime(1969, 1, 1, tzinfo=UTC)],
+    "t timestamptz": [datetime(2024, 1, 1, 0, 0, 0, 1, UTC), datetime(1969, 1, 1, tzinfo=UTC)],
     "n bigint": [-(2**63), 0, 2**63 - 1],
     "x double": [-1.5, 2.0],
 }

@@ -99,7 +99,7 @@ def create(store, columns):
 @pytest.mark.parametrize("write", scaled([save], [save, load]))
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 def test_an_audit_column_hides_no_other_rows(spark, store, at, write, key):
-    table = create(store, f"id BIGINT {key}, n BIGINT, loaded TIMESTAMP, lot DOUBLE")
+    table = create(store, f"id BIGINT {key}, n BIGINT, loaded TIMESTAMPTZ, lot DOUBLE")
 
     def run(key, n, **options):
         frame = spark.sql(f"SELECT {key}L AS id, {n}L AS n, now() AS loaded, rand() AS lot")

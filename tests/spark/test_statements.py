@@ -121,8 +121,7 @@ def test_a_limit_of_groups_does_not_depend_on_pushdown(spark, declare):
 )
 def test_an_encoded_value_in_a_document_is_refused(spark, store, at, value):
     name = fresh("documents")
-    with store.subsession(dialect="postgres") as postgres:
-        postgres.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, body jsonb)")
+    store.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, body jsonb)")
     with pytest.raises(TypeMismatchError, match=r"column 'body' contains.*to_json"):
         load(spark.sql(f"SELECT 1 AS id, {value} AS body"), name, **at)
     assert store.table(name).count() == 0
@@ -130,8 +129,7 @@ def test_an_encoded_value_in_a_document_is_refused(spark, store, at, value):
 
 def test_a_union_of_uuids_compares_strings(spark, store, at):
     name, token = fresh("tokens"), "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
-    with store.subsession(dialect="postgres") as postgres:
-        postgres.sql(f"CREATE TABLE {name} AS SELECT '{token}'::uuid AS token")
+    store.sql(f"CREATE TABLE {name} AS SELECT '{token}'::uuid AS token")
     both = spark.read.load(
         format="crescando", query=f"SELECT * FROM {name} UNION ALL SELECT * FROM {name}", **at
     )
@@ -160,7 +158,7 @@ def test_integers_are_narrowed_and_arrays_become_documents(spark, store, at):
         write(2**31, 7)
     with pytest.raises(TypeMismatchError, match="'listed'"):
         write(1, 2**15)
-    assert store.sql(f"SELECT n, array_get(listed, 1), body FROM {name}").rows() == [(2**31 - 1, 7, "[1]")]
+    assert store.sql(f"SELECT n, listed[1], body FROM {name}").rows() == [(2**31 - 1, 7, "[1]")]
 
 
 def test_a_scan_that_is_clearly_large_is_not_measured(spark, declare, monkeypatch):

@@ -11,17 +11,11 @@ from tests.scale import full_only
 from tests.spark.tables import fresh
 
 
-@pytest.fixture(scope="module")
-def sql(store):
-    with store.subsession(dialect="postgres") as session:
-        yield session.sql
-
-
 @full_only
-def test_every_action_sees_the_same_random_values_and_time(spark, at, sql):
+def test_every_action_sees_the_same_random_values_and_time(spark, at, store):
     name = fresh("sample")
-    sql(f"CREATE TABLE {name} (id int PRIMARY KEY, due timestamptz)")
-    sql(f"INSERT INTO {name} SELECT g, now() + g * interval '0.1 s' FROM generate_series(-100, 1000) g")
+    store.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, due timestamptz)")
+    store.sql(f"INSERT INTO {name} SELECT g, now() + g * interval '0.1 s' FROM generate_series(-100, 1000) g")
     where = "random() < 0.5 AND due < now()"
     source = spark.read.format("crescando").options(**at, table=name, where=where).load()
     for frame in (extract(spark, name, where, **at), source):
@@ -31,10 +25,10 @@ def test_every_action_sees_the_same_random_values_and_time(spark, at, sql):
         assert 10 < sum(key < 0 for key in first) < 90
 
 
-def test_a_lookup_keeps_columns_that_share_a_name_and_skips_invalid_keys(spark, at, sql):
+def test_a_lookup_keeps_columns_that_share_a_name_and_skips_invalid_keys(spark, at, store):
     name, known = fresh("hosts"), str(uuid.UUID(int=7))
-    sql(f"CREATE TABLE {name} (host inet, who uuid, n int, PRIMARY KEY (host, who))")
-    sql(f"INSERT INTO {name} VALUES ('10.0.0.1', '{known}', 7)")
+    store.sql(f"CREATE TABLE {name} (host inet, who uuid, n int, PRIMARY KEY (host, who))")
+    store.sql(f"INSERT INTO {name} VALUES ('10.0.0.1', '{known}', 7)")
     keys = [("-", known), ("10.0.0.1", known), ("10.0.0.1", "nobody"), ("", ""), ("10.0.0.1\0", known)]
     frame = spark.createDataFrame(keys, "host string, who string").coalesce(1)
     frame = frame.selectExpr("'order' AS name", "*", "'shop' AS name")
@@ -51,15 +45,15 @@ def test_a_lookup_keeps_columns_that_share_a_name_and_skips_invalid_keys(spark, 
         lookup(frame, name, {"name": "host", "who": "who"}, **at)
 
 
-def test_arrays_without_an_element_type_are_written(spark, at, sql):
+def test_arrays_without_an_element_type_are_written(spark, at, store):
     name = fresh("arrays")
-    sql(f"CREATE TABLE {name} (id int, a text[], b numeric(5,2)[], c timestamptz[], d jsonb, e jsonb)")
+    store.sql(f"CREATE TABLE {name} (id int, a text[], b numeric(5,2)[], c timestamptz[], d jsonb, e jsonb)")
     frame = spark.sql(
         "SELECT 1 AS id, array() AS a, array(NULL) AS b, array() AS c, array() AS d, map() AS e"
     )
 
     load(frame, name, **at)
 
-    assert sql(f"SELECT a, b, c, d::text, e::text FROM {name}").rows() == [([], [None], [], "[]", "{}")]
+    assert store.sql(f"SELECT a, b, c, d::text, e::text FROM {name}").rows() == [([], [None], [], "[]", "{}")]
     with pytest.raises(TypeMismatchError, match="without an element type"):
         load(frame, fresh("new"), create_table=True, primary_key="id", **at)

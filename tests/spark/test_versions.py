@@ -15,8 +15,7 @@ from tests.spark.tables import fresh
 
 def test_the_functions_work(spark, store, at):
     name, copy = fresh("versioned"), fresh("copy")
-    with store.subsession(dialect="postgres") as postgres:
-        create_table(postgres, name, 50)
+    create_table(store, name, 50)
     frame = extract(spark, name, **at)
     assert load(frame, copy, create_table=True, primary_key="id", **at).inserted == 50
     assert frame.exceptAll(extract(spark, copy, **at)).count() == 0

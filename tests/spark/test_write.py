@@ -354,7 +354,7 @@ def test_constraints_and_defaults_hold(
 @full_only
 def test_a_string_must_fit_its_column(spark, store, at):
     name = fresh("limited")
-    store.sql(f"CREATE TABLE {name} (code VARCHAR(2) ENFORCED)")
+    store.sql(f"CREATE TABLE {name} (code VARCHAR(2))")
     with pytest.raises(ValueTooLongError, match="'abc'"):
         load(frame(spark, [("a",), ("abc",)], "code string", parts=2), name, **at)
     load(frame(spark, [("a   ",)], "code string"), name, **at)

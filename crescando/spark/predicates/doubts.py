@@ -69,7 +69,7 @@ class Doubts:
     ----------
     zone : str
         It means the same in both systems only if the session's zone is UTC.
-    dialect : str
+    semantics : str
         It may mean something else in any zone. Spark's meaning applies.
     quoting : str
         A column in double quotes, which Spark takes for a string, or a string with a doubled quote, which
@@ -79,13 +79,13 @@ class Doubts:
     """
 
     zone: str = ""
-    dialect: str = ""
+    semantics: str = ""
     quoting: str = ""
     spelling: str = ""
 
     @property
     def in_any_zone(self) -> str:
-        return self.quoting or self.spelling or self.dialect
+        return self.quoting or self.spelling or self.semantics
 
 
 class _Operand(NamedTuple):
@@ -135,7 +135,7 @@ class _Examiner:
             doubts.quoting = doubts.quoting or token
         elif token[0] not in "'`[" or (is_string and ("\\" in token or "${" in token)):
             # Spark's FLOAT and DECIMAL are other types. In strings, it has escapes and variables.
-            doubts.dialect = doubts.dialect or token
+            doubts.semantics = doubts.semantics or token
 
     def visit(self, expression: Expr, bound: Literal | None = None) -> None:
         """Examine an expression. `bound` is the constant with which it is compared, if any."""
@@ -173,7 +173,7 @@ class _Examiner:
             if self._uses_zone(call, operands):
                 self._in_zone(call)
             if _differs(op, operands, bound):
-                self._in_dialect(call)
+                self._in_semantics(call)
 
     def _choose(self, values: Sequence[Expr], call: Call) -> None:
         for first, second in combinations(map(self._operand, values), 2):
@@ -190,7 +190,7 @@ class _Examiner:
             elif _is_temporal(one.type):
                 self._compare_time(op, one, other, part)
             elif _is_rounded(one, other) or self._may_be_normalized(one, other):
-                self._in_dialect(part)
+                self._in_semantics(part)
 
     def _may_be_normalized(self, value: _Operand, other: _Operand) -> bool:
         """Return whether a view's string column, whose type is not recorded, may match other spellings."""
@@ -208,12 +208,12 @@ class _Examiner:
         # Outside ANSI mode, Spark converts the timestamp to a string here.
         is_printed = re.fullmatch(f"{_DATE} {_PRINTED_TIME}", other.constant)
         if op in ("in", "choice") and time.type.is_timestamp and not is_printed:
-            self._in_dialect(part)
+            self._in_semantics(part)
 
     def _parse_time(self, string: str, kind: DataType, part: Expr) -> None:
         found = _TIMESTAMP.fullmatch(string)
         if found is None or (kind is DataType.DATE and found[1]):
-            self._in_dialect(part)
+            self._in_semantics(part)
         if kind is DataType.TIMESTAMP and not (found and found["zone"]):
             self._in_zone(part)
 
@@ -239,7 +239,7 @@ class _Examiner:
         else:
             is_same = not (source.is_numeric or target is DataType.BYTES)
         if not is_same:
-            self._in_dialect(call)
+            self._in_semantics(call)
 
     def _arithmetic(self, call: Call, bound: Literal | None) -> None:
         operands, result = list(map(self._operand, call.args)), self._operand(call).type
@@ -254,7 +254,7 @@ class _Examiner:
         else:  # Spark computes with decimals. One rounding to a float keeps the order relative to a constant.
             is_same = not is_division or _is_short(bound.value)
         if not is_same:
-            self._in_dialect(call)
+            self._in_semantics(call)
 
     def _uses_zone(self, call: Call, operands: Sequence[_Operand]) -> bool:
         if call.op == "current_date" or any(isinstance(each.constant, AssumedUtc) for each in operands):
@@ -276,7 +276,7 @@ class _Examiner:
             return _Operand(Binder(self._table, {}).projection(expression).type, None, column)
         except StatementError:  # It has a type only in its context, like a difference of timestamps.
             if not (isinstance(expression, Call) and expression.op == "-"):
-                self._in_dialect(expression)
+                self._in_semantics(expression)
             return _NULL
 
     def _column(self, reference: ColumnName) -> ColumnDef | None:
@@ -289,8 +289,8 @@ class _Examiner:
     def _in_zone(self, part: Expr) -> None:
         self.doubts.zone = self.doubts.zone or as_sql(part)
 
-    def _in_dialect(self, part: Expr) -> None:
-        self.doubts.dialect = self.doubts.dialect or as_sql(part)
+    def _in_semantics(self, part: Expr) -> None:
+        self.doubts.semantics = self.doubts.semantics or as_sql(part)
 
 
 _NULL = _Operand(DataType.BOOL, object())

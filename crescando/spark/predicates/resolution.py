@@ -168,6 +168,6 @@ def _require_unambiguous(written: str, doubts: Doubts) -> None:
 
 def _require_no_translation(written: str, doubts: Doubts) -> None:
     _require_unambiguous(written, doubts)
-    if doubts.dialect:
-        problem = f"has {doubts.dialect}, which may mean something else to the store than to Spark"
+    if doubts.semantics:
+        problem = f"has {doubts.semantics}, which may mean something else to the store than to Spark"
         raise refusal(written, problem, f"{NEEDS_JVM}; {_SIMPLER}")
