@@ -221,7 +221,7 @@ class PostgresExecutor:
                 if (answer := known.answer_now(self._home, parameters)) is not None:
                     return answer
         run = self._executor.new_run(timeout_s)
-        run.may_stream, run.may_write = may_stream, may_write
+        run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         perform = partial(self._perform, run, text, parameters)
         return self._clock(text).run(
             self._executor.blocking, run, partial(self._translating, run, text, perform)
