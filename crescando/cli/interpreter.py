@@ -80,7 +80,7 @@ class Interpreter:
         elif command.startswith("\\"):
             _psql_command(command)
         elif copying.HEADER.match(command):
-            n_rows = copying.copy(self.session, command, self._executor._clock(""))
+            n_rows = copying.copy(self.session, command, self._executor.clock)
             self._status(f"{count_rows(n_rows)} affected")
         else:
             self._statement(command)

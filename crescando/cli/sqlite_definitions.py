@@ -126,7 +126,7 @@ class Table:
         """Return the statement with the chosen types."""
         lines = []
         for column, terms in self._elements:
-            own = column and ColumnDef(column.name, column.type)
+            own = ColumnDef(column.name, column.type) if column else None
             head = [quoted(own.name), built_in_type(own)] if own else []
             lines.append(" ".join([*head, *self._clauses(terms, own, tables)]))
         return f"{self._head}(\n    " + ",\n    ".join(lines) + f"\n){self._tail}"
@@ -135,7 +135,8 @@ class Table:
         self, terms: list[Term], column: ColumnDef | None, tables: Mapping[str, Table]
     ) -> Iterator[str]:
         """Translate the constraints of a column or of the table. Each term is known by the word before it."""
-        previous, parent = "", None
+        previous = ""
+        parent: Table | None = None
         for term in terms:
             first, is_list = term[0], term[0].text == "("
             if previous == "constraint":
@@ -210,7 +211,8 @@ def view_sql(name: str, head: str, body: str, schemas: dict[str, TableSchema]) -
     names = [unquoted(each[0][0].text) for each in _items(terms[0])] if terms else []
     if (start := next((each[0].end for each in terms if each[0].is_word("as")), None)) is None:
         return text
-    query, view = text[start:], None
+    query = text[start:]
+    view: TableSchema | None = None
     with suppress(StatementError):
         tree = parse(query).tree
         for node in tree.walk():

@@ -82,14 +82,14 @@ class SqliteDump:
             raise StatementError("\n".join(problems))
 
     def _restart(self, table: str, value: int) -> None:
-        schema = self._schemas().get(table)
-        for column in schema.columns if schema else ():
-            if schema and column.identity:
-                action = f"ALTER COLUMN {written_name(column.name)} RESTART WITH {value}"
-                self._define(f"ALTER TABLE {entry_name(schema)} {action}")
+        if (schema := self._schemas().get(table)) is None:
+            return
+        for name in (each.name for each in schema.columns if each.identity):
+            action = f"ALTER COLUMN {written_name(name)} RESTART WITH {value}"
+            self._define(f"ALTER TABLE {entry_name(schema)} {action}")
 
     def _define(self, statement: str) -> None:
-        """Run DDL outside the transaction, so that its tables need not be kept as drafts while they load."""
+        """Run DDL outside the transaction, so that a large dump can commit in parts; see `prepare`."""
         is_divided = self._is_active and self._session.in_transaction
         if is_divided:
             self._session.sql("COMMIT")

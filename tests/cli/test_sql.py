@@ -216,6 +216,15 @@ def test_schema_translates_the_definitions_of_the_table_api(cli):
     assert (status, "statement 3 " in err, "check" in err) == (2, True, True)
 
 
+def test_schema_connects_to_each_further_database(cli):
+    with crescando.open("db") as store:
+        column = crescando.ColumnDef("a", crescando.DataType.INT64)
+        store.create_table(crescando.TableSchema("postgres/public.T", (column,), ""))
+    table = 'CREATE TABLE "T" (\n    a bigint\n);\n'
+    assert cli("sql", "--db", "db", ".schema")[1] == f"\\connect postgres\n{table}"
+    assert cli("sql", "--db", "db", ".schema postgres.public.t")[1] == table
+
+
 def test_a_transaction_lists_its_own_tables(cli):
     out = cli("sql", "--csv", "BEGIN; CREATE TABLE t (a int)", ".tables", "ROLLBACK", ".tables")[1]
     assert out.replace('"', "").split() == ["name", "t", "name"]

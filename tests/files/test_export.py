@@ -12,6 +12,7 @@ import pandas as pd
 import pytest
 
 import crescando
+from crescando import ColumnDef, DataType, TableSchema
 from crescando.client.data.inference import infer_type
 from crescando.errors import FileError
 from crescando.files import write_answer
@@ -203,3 +204,12 @@ def test_a_failed_export_to_a_pipe_does_not_look_complete(store, tmp_path, suffi
         received.write_bytes(reader.read())
     with pytest.raises(FileError):
         crescando.load_file(store, received, "b")
+
+
+@pytest.mark.parametrize("name", ["Mixed Case", "user", 'a"b.c', "x" * 100, "postgres/public.Elsewhere"])
+def test_a_table_of_any_name_and_database_keeps_its_names_and_types(store, tmp_path, name):
+    columns = ColumnDef("Small", DataType.INT8), ColumnDef("y" * 100, DataType.STRING)
+    store.create_table(TableSchema(name, columns, "")).insert([{"Small": 1, "y" * 100: "a"}]).result()
+    crescando.export_file(store, name.lower(), tmp_path / "t.parquet")
+    frame = pd.read_parquet(tmp_path / "t.parquet")
+    assert (frame.to_dict("list"), frame["Small"].dtype) == ({"Small": [1], "y" * 100: ["a"]}, "int8")
