@@ -18,7 +18,7 @@ from crescando.schema import TableSchema
 
 _SUSPEND = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:off|false|no|0)")
 _CREATE = re.compile(
-    r"(?i)(?P<verb>create\s+(?:unique\s+)?(?P<kind>table|view|index)\b\s*(?:if\s+not\s+exists\s*)?)"
+    r"(?i)(?P<verb>create\s+(?:unique\s+)?(?P<kind>table|view|index)\b\s*(?:if\s+not\s+exists\s*)?+)"
     rf"(?P<name>{NAME})(?:\s*on\s*(?P<table>{NAME})(?=\s*\())?(?P<has_list>(?=\s*\(.*\)))?(?!\s*\.)",
     re.DOTALL,
 )
