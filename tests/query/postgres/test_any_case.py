@@ -171,3 +171,15 @@ def test_a_table_of_another_client_hides_one_in_another_case(store):
         store.sql(insert, [6])
         assert other.sql("TABLE orders").rows() == [(6,)]
     assert store.sql(query, [3]).rows() == [(0,)]
+
+
+def test_a_stored_name_of_over_63_bytes_is_found(shared):
+    table, speed, price = "t" * 70, "Q" * 70 + " speed", "Q" * 70 + " price"
+    columns = tuple(crescando.ColumnDef(each, crescando.DataType.INT32) for each in (speed, price))
+    shared.create_table(crescando.TableSchema(table, columns, ""))
+    shared.sql(f"INSERT INTO {table} VALUES (1, 2)")
+    answer = shared.sql(f'SELECT "{price}" FROM "{table}"')
+    assert (answer.names, answer.rows()) == ((price,), [(2,)])
+    with pytest.raises(PostgresError, match="ambiguous"):
+        shared.sql(f'SELECT "{speed}", "{price}" FROM {table}')
+    shared.sql(f"DROP TABLE {table}")
