@@ -24,7 +24,7 @@ class Catalog(NamedTuple):
     def cached(cls, connection: Connection) -> Catalog:
         """Return the catalog without waiting. It may lack a change that another client has just made."""
         executor = executor_of(connection._scope)
-        return cls(connection._scope._dispatcher.catalog(), executor._clock("").path)
+        return cls(connection._scope._dispatcher.catalog(), executor.clock.path)
 
     @classmethod
     def fetch(cls, connection: Connection) -> Catalog:

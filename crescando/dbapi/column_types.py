@@ -98,6 +98,9 @@ class _Interval(postgresql.INTERVAL):
     def adapt_emulated_to_native(cls, interval: Any, **kw: Any) -> Any:  # type: ignore[override]
         return cls(precision=interval.second_precision)
 
+    # With ``native=False``, SQLAlchemy would compare the column's timestamps with intervals.
+    adapt_native_to_emulated = adapt_emulated_to_native
+
     def literal_processor(self, dialect: Any) -> Any:
         return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
 

@@ -1,8 +1,9 @@
-"""Connections and cursors. A connection owns at most one transaction on a session that others may share."""
+"""Connections and cursors. A connection owns a subsession of a store that others may share."""
 
 from __future__ import annotations
 
 import os
+import threading
 import weakref
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice, pairwise
@@ -104,9 +105,7 @@ class Connection:
     ) -> None:
         self.store = store
         self.timeout_s = timeout_s
-        self._session = store
-        if atomic_statements is not None and atomic_statements != store.atomic_statements:
-            self._session = store.subsession(atomic_statements=atomic_statements)
+        self._session = _own_session(store, atomic_statements)
         self._shared = shared
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
@@ -114,9 +113,8 @@ class Connection:
         self._level: str | None = None
         self._is_closed = False
         self._pid = os.getpid()
-        if shared is not None:
-            self._finalizer = weakref.finalize(self, shared.release_later)
-            self._finalizer.atexit = False
+        self._finalizer = weakref.finalize(self, _release_later, self._session, shared)
+        self._finalizer.atexit = False
 
     @property
     def closed(self) -> bool:
@@ -210,10 +208,8 @@ class Connection:
             self.rollback()
         finally:
             self._is_closed = True
-            if self._session is not self.store:
-                self._session.close()
-            if self._shared is not None and self._finalizer.detach():
-                self._shared.release()
+            if self._finalizer.detach():
+                _release(self._session, self._shared)
 
     def __enter__(self) -> Self:
         self._check()
@@ -237,7 +233,7 @@ class Connection:
             )
 
     def _run(self, sql: str, parameters: Params) -> Any:
-        # Transaction control must not reach the session, where it would affect other connections.
+        # The connection holds the transaction, so its control statements must not reach the session.
         if (control := _control(sql)) is None:
             return self._execute(sql, parameters)
         if control.verb == "commit":
@@ -290,6 +286,30 @@ class Connection:
     def _scope(self) -> Any:
         """The open transaction, or else the session."""
         return self._session if self._transaction is None else self._transaction
+
+
+def _own_session(store: Session, atomic_statements: bool | None) -> Session:
+    """Open a session with the store's settings, so that SET and temporary tables affect one connection."""
+    parent = store._dispatcher
+    is_atomic = store.atomic_statements if atomic_statements is None else atomic_statements
+    session = store.subsession(atomic_statements=is_atomic, execution=parent.execution)
+    session._dispatcher.locking, session.reuse = parent.locking, store.reuse
+    return session
+
+
+def _release(session: Session, shared: stores.SharedStore | None) -> None:
+    try:
+        session.close()
+    finally:
+        if shared is not None:
+            shared.release()
+
+
+def _release_later(session: Session, shared: stores.SharedStore | None) -> None:
+    """Release from a finalizer, which may run under a lock or in the store's own thread."""
+    threading.Thread(
+        target=_release, args=(session, shared), name="crescando-dbapi-close", daemon=True
+    ).start()
 
 
 def executor_of(scope: Any) -> PostgresExecutor:

@@ -3,8 +3,8 @@
 There are two such *legacy* columns:
 
 - An ``Interval`` is stored as the timestamp ``1970-01-01 + interval``.
-- A ``uuid`` is not normalised, and holds the 32 digits that SQLAlchemy has sent. PostgreSQL's meaning would
-  add hyphens to a parameter, and so find no row.
+- A ``uuid`` is not normalised, and holds the 32 digits that SQLAlchemy has sent. It is read as text, so a
+  join with a normalised column is an error instead of finding no row.
 
 A model does not show how its table was created. A statement is therefore first compiled for PostgreSQL's
 types. Each execution looks up its ``Interval`` and ``Uuid`` columns, and uses a variant that converts the
@@ -54,7 +54,7 @@ class ModelColumn(NamedTuple):
 
 def is_legacy(column: ColumnDef) -> bool:
     """Return whether the stored column of an ``Interval`` or a ``Uuid`` needs conversion."""
-    if column.declared == "uuid":
+    if column.declared in ("uuid", "uuid[]"):
         return not column.is_normalised
     return (column.type.descriptor.element or column.type) is DataType.TIMESTAMP_NTZ
 
@@ -80,7 +80,7 @@ class LegacyColumnCompiler(PGCompiler):
         return self._variants.get(legacy, self)
 
     def _needs_conversion(self, column: Any) -> bool:
-        """Record a candidate, and return whether it is legacy. An array only needs other parameters."""
+        """Record a candidate, and return whether it is legacy. An interval array needs no other SQL."""
         is_array, table = _is_interval_array(column.type), getattr(column, "table", None)
         while isinstance(table, Alias):
             table = table.element
@@ -94,7 +94,7 @@ class LegacyColumnCompiler(PGCompiler):
     def _is_uuid(self, kind: Any) -> bool:
         while isinstance(kind, TypeDecorator):
             kind = kind.load_dialect_impl(self.dialect)
-        return isinstance(kind, Uuid)
+        return self._is_uuid(kind.item_type) if isinstance(kind, ARRAY) else isinstance(kind, Uuid)
 
     # Reads.
     def visit_column(self, column: Any, *args: Any, **kw: Any) -> str:
@@ -102,8 +102,10 @@ class LegacyColumnCompiler(PGCompiler):
         is_conflict_target = kw.get("use_schema") is False and kw.get("include_table") is False
         if is_conflict_target or not self._needs_conversion(column):
             return sql
-        # The cast to text costs nothing, and keeps the lookup by key.
-        return f"({sql} - {_EPOCH})" if _is_interval(column.type) else f"CAST({sql} AS TEXT)"
+        if _is_interval(column.type):
+            return f"({sql} - {_EPOCH})"
+        # This cast costs nothing, and keeps the lookup by key.
+        return f"CAST({sql} AS {'TEXT[]' if column.type._type_affinity is ARRAY else 'TEXT'})"
 
     def _label_select_column(
         self, select: Any, column: Any, populate_result_map: bool, asfrom: bool, *args: Any, **kw: Any
@@ -114,7 +116,7 @@ class LegacyColumnCompiler(PGCompiler):
 
     def _add_to_result_map(self, keyname: str, name: str, objects: Any, type_: Any) -> None:
         # SQLAlchemy takes ``date_trunc(...) + interval`` for an Interval, which would convert the result.
-        if type(type_) is Interval and type_.native and not _may_be_legacy(objects[0]):
+        if type(type_) is Interval and not _may_be_legacy(objects[0]):
             type_ = NullType()
         super()._add_to_result_map(keyname, name, objects, type_)
 
@@ -170,7 +172,7 @@ class LegacyColumnCompiler(PGCompiler):
 def _is_interval(kind: Any) -> bool:
     while isinstance(kind, TypeDecorator) and not isinstance(kind, Interval):
         kind = kind.impl_instance
-    return isinstance(kind, Interval) and kind.native
+    return isinstance(kind, Interval)
 
 
 def _is_interval_array(kind: Any) -> bool:

@@ -79,6 +79,7 @@ class CrescandoImpl(DefaultImpl):
             return False
         # The store normalizes the spelling. The current time has one value throughout a statement.
         kind = self.dialect.type_compiler_instance.process(inspector_column.type)
+        kind = "JSONB" if kind == "JSON" else kind  # Only jsonb has equality.
         first, second = (f"CAST({x or 'NULL'} AS {kind})" for x in (declared, rendered_inspector_default))
         assert self.connection is not None
         try:

@@ -7,7 +7,6 @@ options. A plain ``:memory:`` database is never shared, and a forked child opens
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
 from inspect import signature
 from typing import Any
@@ -58,10 +57,6 @@ class SharedStore:
             if self._n_users == 0 and self._store is not None:
                 self._store.close()
                 self._store = None
-
-    def release_later(self) -> None:
-        """Release from a finalizer, which may run under our lock or in the store's own thread."""
-        threading.Thread(target=self.release, name="crescando-dbapi-close", daemon=True).start()
 
 
 _shared: WeakValueDictionary[tuple[int, str, str], SharedStore] = WeakValueDictionary()

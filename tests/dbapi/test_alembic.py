@@ -54,7 +54,7 @@ def model(version):
         sa.Column("role", sa.Enum("admin", "guest", name="role"), server_default="guest"),
         sa.Column("joined", sa.DateTime(timezone=True), server_default=sa.func.now()),
         sa.Column("token", sa.Uuid),
-        sa.Column("settings", sa.JSON),
+        sa.Column("settings", sa.JSON, server_default="{}"),
         *since(2, sa.Column("active", sa.Boolean, nullable=False, server_default=sa.true())),
     )
     sa.Table(

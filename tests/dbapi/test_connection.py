@@ -70,6 +70,20 @@ def test_begin_in_autocommit_affects_only_its_connection(connection, store):
     assert committed(connection) == {1: 50, 2: 2, 3: 3}
 
 
+def test_settings_and_temporary_tables_belong_to_one_connection(connection, store):
+    hour = "SELECT extract(hour FROM timestamptz '2024-01-01 12:00+00')"
+    with dbapi.connect(store, autocommit=True) as other:
+        other.execute("SET TIME ZONE 'Asia/Tokyo'").execute("CREATE TEMP TABLE t (id INT)")
+        assert [each.execute(hour).fetchone() for each in (other, connection)] == [(21,), (12,)]
+        assert [each.execute("SELECT id FROM t").fetchall() for each in (other, connection)] == [[], [(1,)]]
+
+
+def test_ddl_is_rolled_back(connection):
+    connection.execute("DROP TABLE t").execute("CREATE TABLE u (n INT)")
+    connection.rollback()
+    assert (connection.store.tables(), committed(connection)) == (("t",), {1: 50})
+
+
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_errors_are_typed_and_leave_the_connection_usable(connection, autocommit):
     connection.autocommit = autocommit

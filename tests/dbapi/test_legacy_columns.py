@@ -31,6 +31,8 @@ COLUMNS = [
     (sa.Numeric, ColumnDef("x", DataType.decimal(18, 3)), Decimal("1.5"), Decimal("1.500")),
     (sa.DateTime, ColumnDef("x", DataType.TIMESTAMP_NTZ), NOON, NOON),
     (sa.Interval, ColumnDef("x", DataType.TIMESTAMP_NTZ), DAY, dt.datetime(1970, 1, 2)),
+    (sa.Interval(native=False), ColumnDef("x", DataType.TIMESTAMP_NTZ), DAY, dt.datetime(1970, 1, 2)),
+    (sa.ARRAY(sa.UUID), ColumnDef("x", DataType("string[]"), declared="uuid[]"), KEYS[:1], [KEYS[0].hex]),
     (sa.ARRAY(sa.Interval), ColumnDef("x", DataType("timestamp_ntz[]")), [DAY], [dt.datetime(1970, 1, 2)]),
 ]
 
@@ -66,6 +68,23 @@ def test_a_model_finds_and_writes_the_stored_form(store, connection, kind, colum
         assert connection.scalars(sa.select(x).where(x == value, x.in_([value]))).all() == [value] * 6
     assert connection.scalar(sa.text("SELECT x FROM t").columns(x=kind)) == value
     assert compare_metadata(MigrationContext.configure(connection), t.metadata) == []
+
+
+@pytest.mark.parametrize(("kind", "column", "value", "stored"), COLUMNS[:-2])
+def test_a_query_copies_the_stored_form(store, connection, kind, column, value, stored):
+    create(store, "t", ColumnDef("id", DataType.INT32), column).insert([{"id": 1, "x": stored}]).result()
+    t = sa.table("t", sa.column("id"), sa.column("x", kind))
+    connection.execute(t.insert().from_select(["id", "x"], sa.select(t.c.id + 1, t.c.x)))
+    connection.commit()
+    assert store.table("t").select("x").rows() == [(stored,)] * 2
+
+
+def test_a_join_of_both_forms_of_a_uuid_is_refused(store, connection):
+    create(store, "old", COLUMNS[1][1])
+    store.sql("CREATE TABLE new (id uuid)")
+    old, new = (sa.table(name, sa.column("id", sa.UUID)) for name in ("old", "new"))
+    with pytest.raises(sa.exc.ProgrammingError, match="text = uuid"):
+        connection.execute(sa.select(old).join(new, old.c.id == new.c.id))
 
 
 def test_an_element_of_an_array_of_intervals(store, connection):

@@ -21,12 +21,14 @@ SUPPORTED = """
     nvarchar_types json_type datetime_interval datetime_literals datetime_timezone timestamp_microseconds
     datetime_historic datetime_timezone_historic date_historic infinity_floats
     float_or_double_precision_behaves_generically precision_numerics_enotation_small
+    supports_distinct_on regexp_match regexp_replace fetch_ties uuid_data_type
+    supports_bitwise_and supports_bitwise_or supports_bitwise_xor supports_bitwise_not supports_bitwise_shift
     precision_numerics_retains_significant_digits
 """
 """Features that SQLAlchemy tests only on request."""
 
 MISSING = """
-    temporary_tables temp_table_reflection precision_numerics_enotation_large
+    temporary_tables temp_table_reflection
 """
 """Features that SQLAlchemy tests by default, and the store lacks."""
 
