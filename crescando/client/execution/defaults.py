@@ -210,10 +210,10 @@ def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:
     return rows.compute(_at_local_time(expression, column.type, zone).cast(column.type))
 
 
-def check_not_supplied(schema: TableSchema, rows: TypedRows) -> None:
+def check_not_supplied(schema: TableSchema, rows: TypedRows, overrides_identity: bool = False) -> None:
     """Raise `StatementError` if rows have a value for a GENERATED ALWAYS column."""
     for column, values in zip(rows.definitions, rows.columns, strict=True):
-        is_always = column.identity is not None and column.identity.is_always
+        is_always = column.identity is not None and column.identity.is_always and not overrides_identity
         if (is_always or column.generated) and rows.n_rows and (values.valid is None or values.valid.any()):
             raise supplied_error(schema, column) if is_always else generated_error(schema, column.name)
 

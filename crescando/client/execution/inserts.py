@@ -77,8 +77,10 @@ def submit_rows(
     rows: object,
     nan_is_null: bool | None,
     returning: Returning,
+    *,
+    overrides_identity: bool = False,
 ) -> WriteHandle:
-    """Submit an insert or upsert; see `Table.insert`."""
+    """Submit an insert or upsert; see `Table.insert`. `overrides_identity` means OVERRIDING SYSTEM VALUE."""
     dispatcher.check_entry()
     schema = dispatcher.schema(table)
     returned = returning_of(returning, schema, is_delete=False)
@@ -99,6 +101,7 @@ def submit_rows(
             dispatcher.check_writable()
             steps = sequence_defaults(dispatcher.backend, counts, dispatcher.home.current_values)
             numbered = wait(steps, dispatcher.timeout_s, what="nextval()", flush=dispatcher.backend.flush)
+        check_not_supplied(schema, intake, overrides_identity)
         intake = _completed(kind, schema, intake, numbered)
         if (
             intake.omitted
@@ -120,7 +123,9 @@ def submit_rows(
         )
     )
     source, shape = (
-        _InsertSource(kind, (schema,), intake.definitions, returned, by_position, intake.omitted),
+        _InsertSource(
+            kind, (schema,), intake.definitions, returned, by_position, intake.omitted, overrides_identity
+        ),
         requests[0].shape,
     )
     if (
@@ -144,7 +149,6 @@ def submit_rows(
 def _completed(
     kind: Kind, schema: TableSchema, rows: TypedRows, numbered: Mapping[str, Column] | None = None
 ) -> TypedRows:
-    check_not_supplied(schema, rows)
     rows = with_defaults(schema, rows, keys_only=kind is Kind.UPSERT, numbered=numbered)
     return with_generated_rows(schema, rows, is_upsert=kind is Kind.UPSERT)
 
@@ -383,6 +387,7 @@ class _InsertSource:
     omitted: Mapping[str, Mask] = field(
         default_factory=dict
     )  # Of the whole input, which may have been split.
+    overrides_identity: bool = False
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
         table = self.schemas[0].name
@@ -418,7 +423,9 @@ class _InsertSource:
                     raise TableChangedError(f"the default of column {old.name!r} has changed; retry")
                 omitted[old.name] = self.omitted[old.name]
         columns = tuple(map(partial(fitted_column, table), definitions, given.values()))
-        intake = _completed(self.kind, schema, TypedRows(n_rows, definitions, columns, omitted))
+        rows = TypedRows(n_rows, definitions, columns, omitted)
+        check_not_supplied(schema, rows, self.overrides_identity)
+        intake = _completed(self.kind, schema, rows)
         if not intake.columns:
             raise StatementError(f"table {table!r} no longer has defaults; nothing was written")
         shape, positions = _bind(self.kind, schema, intake, self.returning, self.by_position)

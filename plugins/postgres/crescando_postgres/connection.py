@@ -374,9 +374,8 @@ class Connection(asyncio.BufferedProtocol):
         output.process_id = server.admit(self)
         output.write(messages.backend_key_data(output.process_id, self._cancel_key))
         is_read_only = parameters["user"] == auth.READ_ONLY_USER
-        # The server translates statements itself, whatever the dialect of the store.
         subsession = server.store.subsession(
-            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando", sequential=True
+            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, sequential=True
         )
         try:
             self._session = Session(

@@ -24,6 +24,8 @@ from crescando import (
     errors,
 )
 from crescando.client.execution.default_values import default_values
+from crescando.client.execution.inserts import submit_rows
+from crescando.engine.statement.shape import Kind
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
@@ -31,7 +33,7 @@ from crescando.transactions.locks.load_locks import LoadLocks
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.rejections import Rejections
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
-from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
+from crescando_postgres.copy.tables import LEASE_S, find_table
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception
 from crescando_postgres.types import field_of, vectors
 
@@ -94,7 +96,6 @@ class CopyIn:
         self._converter = Converter(
             self._copy, self._table, columns, self._evaluate_default, self._rejections
         )
-        self._overrides_identity = any(each.identity and each.identity.is_always for each in columns)
         self._transaction = self._session.current_transaction
 
     def completes_block(self, data: bytes) -> bool:
@@ -269,7 +270,18 @@ class CopyIn:
         """Insert the held rows in one statement, so that they may reference each other in any order."""
         rows, table = pa.concat_tables(self._held), transaction.table(self._table.name)
         try:
-            self._write(transaction, rows)
+            # COPY stores the supplied values of identity columns, even if they are GENERATED ALWAYS.
+            self._complete(
+                submit_rows(
+                    transaction._dispatcher,
+                    Kind.INSERT,
+                    table.name,
+                    rows,
+                    False,
+                    None,
+                    overrides_identity=True,
+                )
+            )
         except errors.StatementError, errors.RowsRejectedError:
             self._require_same_columns(table.schema)
             raise
@@ -279,17 +291,6 @@ class CopyIn:
         """Refuse rows that were converted for columns that DDL has changed since."""
         if current is None or current.columns != self._table.columns:
             raise concurrent_ddl()
-
-    def _write(self, transaction: SerializableTransaction, rows: pa.Table) -> None:
-        if self._overrides_identity:
-            target = f"{quoted_names([self._table.name])} ({quoted_names(self._names)})"
-            transaction.sql_many(
-                f"INSERT INTO {target} OVERRIDING SYSTEM VALUE VALUES ({', '.join('?' * self.n_columns)})",
-                zip(*(column.to_pylist() for column in rows.columns), strict=True),
-                timeout_s=LEASE_S,
-            )
-        else:
-            self._complete(transaction.table(self._table.name).insert(rows, nan_is_null=False))
 
     def _complete(self, write: WriteHandle) -> None:
         self._insertion = write

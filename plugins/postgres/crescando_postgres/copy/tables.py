@@ -42,5 +42,5 @@ async def find_table(session: Session, copy: Copy, path: SearchPath) -> tuple[Ta
 
 
 def quoted_names(names: Iterable[str]) -> str:
-    """Return names as a list for the store's SQL."""
+    """Return names as a list of quoted identifiers."""
     return ", ".join(map(quoted, names))

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import crescando
-from crescando.catalog.constraints import quoted
 from crescando.catalog.namespaces import ON_COMMIT
+from crescando.client.table import Table
+from crescando.sql.bound import Bound
 from crescando.sql.search_path import SearchPath
+from crescando.sql.tree import Node, Parsed
 
 
 async def after_commit(store: crescando.Session, path: SearchPath) -> None:
@@ -13,6 +17,17 @@ async def after_commit(store: crescando.Session, path: SearchPath) -> None:
     own = (x for x in store.schemas().values() if x.options and x.namespace.schema == path.temporary)
     for table in sorted(own, key=lambda each: -each.stable_id):
         if (ON_COMMIT, "drop") in table.options:
-            await store.sql_nowait(f"DROP TABLE {quoted(table.name)} CASCADE")
+            dropping: Any = store.sql_runner().run_or_submit(_drop_statement(table.name), (), {})
+            await dropping
         elif (ON_COMMIT, "delete rows") in table.options:
-            await store.sql_nowait(f"DELETE FROM {quoted(table.name)}")
+            await Table(store._dispatcher, table.name).delete(None)
+
+
+def _drop_statement(stored_name: str) -> Bound:
+    """Return DROP TABLE ... CASCADE as a tree, so that neither the role nor the search path applies."""
+
+    def build() -> Parsed:
+        name = Node("identifier", -1, this=stored_name, quoted=True)
+        return Parsed("drop table", Node("drop table", -1, expressions=[name], cascades=True), ())
+
+    return Bound("drop table", ("drop on commit", stored_name), build)

@@ -72,7 +72,7 @@ def _operator_class(index: Index, position: int, kind: Type) -> int:
 
 
 def _expression_field(entry: Entry, snapshot: Snapshot, sql: str) -> ResultField:
-    """Return the name and type of a key by binding it. The store's dialect can record one that has none."""
+    """Return the name and type of a key by binding it. Old releases could record one that has none."""
     namespace = entry.table.namespace
     path = SearchPath(namespace.database, temporary=namespace.schema * namespace.is_temporary)
     name = Lookup(snapshot, path, {}).entry_name

@@ -349,7 +349,7 @@ class Views:
 
     def _define(self, schema: str, query: str, path: str) -> TableSchema:
         namespace, name = Namespace(schema=schema), self._provisional + secrets.token_hex(8)
-        with self._store.subsession(dialect="postgres") as session:
+        with self._store.subsession() as session:
             session.sql(f"SET TIME ZONE {literal(READERS_ZONE)}")
             session.sql(f"SET DateStyle = {literal(self._mirror.settings.get('datestyle', 'ISO, MDY'))}")
             if path:

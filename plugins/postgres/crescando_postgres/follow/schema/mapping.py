@@ -141,7 +141,7 @@ class Mapper:
             self._run(self._steps(set(), [enum]), mirror)
 
     def _run(self, steps: Iterable[Step], mirror: Mirror) -> None:
-        with self.session.subsession(dialect="postgres") as session:
+        with self.session.subsession() as session:
             for step in steps:
                 if isinstance(step, str):
                     session.sql(step)
