@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Literal
 
-from crescando.errors import NotSupportedError, SqlError
-from crescando.sql.dialects import CRESCANDO, Dialect
+from crescando.errors import NotSupportedError, PostgresError
+from crescando.sql.dialects import CRESCANDO, POSTGRES, Dialect
 from crescando.sql.parser.cursor import Cursor
 
 Verb = Literal[
@@ -83,14 +83,13 @@ def parse_control(text: str, dialect: Dialect = CRESCANDO) -> Control | None:
     """Parse a statement for a session of the store; return None if it does not control a transaction."""
     if not (isinstance(text, str) and _START.match(text)):
         return None
-    return (
-        _cached(text) if dialect is CRESCANDO and len(text) <= _CACHED_LENGTH_MAX else _parsed(text, dialect)
-    )
+    is_cached = dialect is POSTGRES and len(text) <= _CACHED_LENGTH_MAX
+    return _cached(text) if is_cached else _parsed(text, dialect)
 
 
 @lru_cache(maxsize=256)
 def _cached(text: str) -> Control | None:
-    return _parsed(text, CRESCANDO)
+    return _parsed(text, POSTGRES)
 
 
 def _parsed(text: str, dialect: Dialect) -> Control | None:
@@ -98,19 +97,24 @@ def _parsed(text: str, dialect: Dialect) -> Control | None:
     verb = _VERBS.get(cursor.key(), "set transaction")
     try:
         control = read_control(cursor)
-    except SqlError as error:
-        if cursor.keys[:2] == ["set", "constraints"]:
-            raise
-        if verb in ("savepoint", "release") or "to" in cursor.keys[: cursor.at]:
-            what = "ROLLBACK TO" if verb == "rollback" else verb.upper()
-            raise cursor.error(f"{what} takes the name of one savepoint") from None
-        position = error.position
-    else:
-        if control is None or not control.chains:
-            return control
+    except PostgresError as error:
+        error.hint = error.hint or _usage(verb, cursor)
+        raise
+    if control is not None and control.chains:
         position = cursor.tokens[cursor.keys.index("and")].start
-    fix = "it alone" if verb in ("commit", "rollback") else "ISOLATION LEVEL, READ ONLY or READ WRITE"
-    raise NotSupportedError(f"this form of {verb.upper()} is not supported; use {fix}", text, position)
+        raise NotSupportedError(f"this form of {verb.upper()} is not supported; use it alone", text, position)
+    return control
+
+
+def _usage(verb: Verb, cursor: Cursor) -> str:
+    """Return the hint for a malformed statement."""
+    if cursor.keys[:2] == ["set", "constraints"]:
+        return ""
+    if verb in ("savepoint", "release") or "to" in cursor.keys[: cursor.at]:
+        return f"{'ROLLBACK TO' if verb == 'rollback' else verb.upper()} takes the name of one savepoint."
+    if verb in ("commit", "rollback"):
+        return f"Use {verb.upper()} alone."
+    return f"{verb.upper()} takes ISOLATION LEVEL, READ ONLY or READ WRITE."
 
 
 def read_control(cursor: Cursor) -> Control | None:
