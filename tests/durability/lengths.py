@@ -1,4 +1,4 @@
-"""A history with the string types of PostgreSQL's dialect, whose lengths format 3 stored as checks.
+"""A history with PostgreSQL's string types, whose lengths format 3 stored as checks.
 
 ``python -m tests.durability.lengths STORE BACKUP`` writes its fixtures through the PostgreSQL server.
 Those of format 3 come from commit 964656b; never regenerate a released one.

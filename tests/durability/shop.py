@@ -18,6 +18,10 @@ from tests.durability import sample
 
 ODD = "../Order Details/ü\n"
 
+VIEWS = {
+    "payroll": "SELECT shop, sum(pay) AS total FROM staff GROUP BY shop",
+    "codes": "SELECT shop FROM payroll",
+}
 BEFORE_CHECKPOINT = [
     "CREATE TABLE gone (k INT AUTO_INCREMENT PRIMARY KEY)",
     "INSERT INTO gone DEFAULT VALUES",
@@ -48,8 +52,7 @@ AFTER_CHECKPOINT = [
     f'CREATE UNIQUE INDEX one_n ON "{ODD}" (n)',
     f'INSERT INTO "{ODD}" VALUES (3, 7)',
     f'UPDATE "{ODD}" AS o SET n = o.n + 10 * s.k FROM staff AS s WHERE s.k = o.k',
-    "CREATE VIEW payroll AS SELECT shop, sum(pay) AS total FROM staff GROUP BY shop",
-    "CREATE VIEW codes AS SELECT shop FROM payroll",
+    *(f"CREATE VIEW {name} AS {query}" for name, query in VIEWS.items()),
     "INSERT INTO staff (shop, pay, note) VALUES ('a', 9, 'y')",
     "DELETE FROM staff WHERE k = 3",
 ]
@@ -93,11 +96,18 @@ def definitions(store):
             first_id=0,
             version=0,
             referenced_by=frozenset(each.referenced_by),
-            # The views of the fixtures have no declared types.
-            columns=tuple(replace(x, declared="") if each.view else x for x in each.columns),
         )
         for name, each in store._dispatcher.backend.refresh_catalog().result().items()
     }
+
+
+def as_released(entry):
+    """Return one of the `definitions` as the fixtures have it.
+
+    Their release stored views as written and without declared types, and enforced no lengths.
+    """
+    columns = (replace(x, max_length=0, declared="" if entry.view else x.declared) for x in entry.columns)
+    return replace(entry, columns=tuple(columns), view=VIEWS.get(entry.name, ""), originals=())
 
 
 def check(store):

@@ -304,7 +304,7 @@ WIDE_NUMBERS = [(1, "3.5000", "-" + "9" * 38, "1.50"), (2, None, "0", "NaN"), (3
 
 def test_wide_numbers_are_readable_in_a_backup_and_restore_from_both_forms(tmp_path):
     query = "SELECT id, money::text, huge::text, free::text FROM t ORDER BY id"
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         crescando.restore(store, Path(__file__).parent / "stores" / "backup-4-numerics")
         assert store.sql(query).rows() == WIDE_NUMBERS
         crescando.backup(store, tmp_path)
@@ -314,6 +314,6 @@ def test_wide_numbers_are_readable_in_a_backup_and_restore_from_both_forms(tmp_p
         "huge": [1 - 10**38, 0, None],
         "free": ["1.50", "NaN", None],
     }
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         crescando.restore(store, tmp_path)
         assert store.sql(query).rows() == WIDE_NUMBERS

@@ -29,17 +29,22 @@ def expected():
         return shop.definitions(store)
 
 
+@pytest.fixture(scope="module")
+def released(expected):
+    return {name: shop.as_released(each) for name, each in expected.items()}
+
+
 def check(store, expected):
     assert shop.definitions(store) == expected
     shop.check(store)
 
 
 @pytest.mark.parametrize("shape", [{"storages": 3, "replication": 2}, {"engine": "kv"}])
-def test_fixture_opens_without_its_unfinished_rewrite(tmp_path, expected, shape):
+def test_fixture_opens_without_its_unfinished_rewrite(tmp_path, released, shape):
     shutil.copytree(STORES / "format-3-catalog", tmp_path / "db")
     crescando.open(tmp_path / "db", **shape).close()
     with crescando.open(tmp_path / "db", **shape) as store:
-        check(store, expected)
+        check(store, released)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +94,7 @@ def test_counter_changes_do_not_log_the_catalog(tmp_path):
         assert log.stat().st_size - before < 2000
 
 
-def test_backup_restores_and_can_be_backed_up_again(tmp_path, expected):
+def test_backup_restores_and_can_be_backed_up_again(tmp_path, released):
     with crescando.open(storages=2) as first, crescando.open() as second:
         first.sql("CREATE TABLE other (k SERIAL)")
         assert crescando.restore(first, SAVED).rows == {name: len(rows) for name, rows in shop.ROWS.items()}
@@ -102,12 +107,12 @@ def test_backup_restores_and_can_be_backed_up_again(tmp_path, expected):
             path.is_relative_to(tmp_path / "a/b/generation-000001") for path in tmp_path.rglob("*.parquet")
         )
         crescando.restore(second, tmp_path / "a" / "b")
-        check(second, expected)
+        check(second, released)
 
 
 @quick_cases(every=2)
 @pytest.mark.parametrize("n_calls", [0, 3])
-def test_restore_that_is_interrupted_among_the_constraints(monkeypatch, expected, n_calls):
+def test_restore_that_is_interrupted_among_the_constraints(monkeypatch, released, n_calls):
     alter, calls = backups.alter_table, iter(range(n_calls, -9, -1))
     monkeypatch.setattr(backups, "alter_table", lambda *x: alter(*x) if next(calls) else sys.exit())
     with crescando.open() as store:
@@ -117,7 +122,7 @@ def test_restore_that_is_interrupted_among_the_constraints(monkeypatch, expected
             crescando.restore(store, SAVED)
         assert bool(shop.definitions(store)) == bool(n_calls)
         crescando.restore(store, SAVED)
-        check(store, expected)
+        check(store, released)
 
 
 def test_restore_obeys_the_constraints_of_existing_tables(tmp_path):
@@ -141,7 +146,7 @@ def test_restore_obeys_the_constraints_of_existing_tables(tmp_path):
         assert sample.contents(store) == {"child": [(1, 1), (2, 1)], "parent": [(1,)]}
 
 
-def test_restore_renumbers_the_counters_of_the_released_dialect(tmp_path):
+def test_restore_renumbers_the_counters_of_old_sqlalchemy_models(tmp_path):
     with crescando.open() as store:
         store.sql("CREATE TABLE crescando_sequences (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)")
         ids = [

@@ -1,22 +1,18 @@
 """Definitions that were stored under the eager COALESCE keep their values; only needless errors are gone.
 
-Release 0.5.0 wrote the fixture, including its own results in ``outcomes.json``, by running this file.
+Release 0.5.0 ran `write` in each of its two dialects, and recorded its `outcomes` in ``outcomes.json``.
 """
 
 import json
 import shutil
-import sys
-import tempfile
 from pathlib import Path
 
 import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from tests.durability import sample
 
 FIXTURE = Path(__file__).parent / "stores" / "format-7-coalesce-definitions"
-DIALECTS = ["crescando", "postgres"]
 
 COLUMNS = "id int PRIMARY KEY, price int, quantity int"
 PRICE = "coalesce(price, 12 / quantity)"
@@ -102,23 +98,9 @@ def write(store):
     try_writes(store)
 
 
-def recovered(source, path, dialect):
-    shutil.copytree(source, path)
-    with crescando.open(path, dialect=dialect) as store:
-        return outcomes(store)
-
-
-@pytest.mark.parametrize("dialect", DIALECTS)
-def test_only_the_errors_of_unneeded_arguments_differ(tmp_path, dialect):
-    released = json.loads((FIXTURE / dialect / "outcomes.json").read_text())
+@pytest.mark.parametrize("fixture", ["crescando", "postgres"])
+def test_only_the_errors_of_unneeded_arguments_differ(tmp_path, fixture):
+    released = json.loads((FIXTURE / fixture / "outcomes.json").read_text())
     assert all(released[case] == DIVISION_BY_ZERO for case in CORRECTED)
-    assert recovered(FIXTURE / dialect / "db", tmp_path / "db", dialect) == released | CORRECTED
-
-
-if __name__ == "__main__":
-    for name in DIALECTS:
-        folder = Path(sys.argv[1], name)
-        sample.write_crashed(folder / "db", write, dialect=name)
-        with tempfile.TemporaryDirectory() as scratch:
-            results = recovered(folder / "db", Path(scratch, "db"), name)
-        (folder / "outcomes.json").write_text(json.dumps(results) + "\n")
+    with crescando.open(shutil.copytree(FIXTURE / fixture / "db", tmp_path / "db")) as store:
+        assert outcomes(store) == released | CORRECTED

@@ -21,7 +21,7 @@ from tests.routing.test_tables import Digits
 
 
 def opened(*path, **options):
-    return crescando.open(*path, dialect="postgres", timeout_s=60, **options)
+    return crescando.open(*path, timeout_s=60, **options)
 
 
 def run(session, *statements):

@@ -53,7 +53,7 @@ def write(store):
 @pytest.mark.parametrize("name", ["checkpointed", "logged"])
 def test_the_objects_keep_their_meaning(tmp_path, name):
     shutil.copytree(Path(__file__).parent / "stores" / "format-4-objects", tmp_path / "db")
-    with crescando.open(tmp_path / "db", dialect="postgres") as store:
+    with crescando.open(tmp_path / "db") as store:
         store.sql(f"INSERT INTO {name}.t (s) VALUES ('c'), ('d')")
         rows = store.sql(f"SELECT * FROM {name}.v ORDER BY id").rows()
         assert rows == [(1, 10, "a", 20), (2, 20, "b", 40), (7, 40, "c", 80), (8, 5, "d", 10)]
@@ -76,4 +76,4 @@ def test_the_objects_keep_their_meaning(tmp_path, name):
 
 
 if __name__ == "__main__":
-    sample.write_crashed(sys.argv[1], write, dialect="postgres")
+    sample.write_crashed(sys.argv[1], write)

@@ -102,9 +102,7 @@ def test_strings_are_collected_although_none_is_added(change):
 @quick_cases(every=3)
 @pytest.mark.parametrize("n_rows", [10, 3 * REWRITTEN_ROWS])
 @pytest.mark.parametrize("reopens", [False, True])
-@pytest.mark.parametrize(
-    "options", [{}, {"storages": 3, "replication": 2}, {"shared": True}, {"dialect": "postgres"}], ids=str
-)
+@pytest.mark.parametrize("options", [{}, {"storages": 3, "replication": 2}, {"shared": True}], ids=str)
 @pytest.mark.parametrize(
     "change",
     [

@@ -1,11 +1,9 @@
 """Rows that were stored without normalisation stay whole and usable.
 
-The fixtures come from running this module with the package at commit e8506d1d.
+The package at commit e8506d1d ran `write` on two storage processes, in its PostgreSQL dialect.
 """
 
 import shutil
-import sys
-import tempfile
 from decimal import Decimal
 from pathlib import Path
 
@@ -14,8 +12,8 @@ import pytest
 import crescando
 from crescando import col
 from tests.client.partitioners import installed
-from tests.durability import sample
 from tests.scale import quick_cases
+from tests.stored_sql import stored_view
 
 STORES = Path(__file__).parent / "stores"
 KEY, OTHER = "5d1c0e7a-93bf-4a26-8c44-e0f1a2b3c4d5", "F7E6D5C4-B3A2-4190-8F7E-6D5C4B3A2190"
@@ -28,7 +26,7 @@ ROWS = [
 PRICES = [Decimal(10**20 + n) for n in range(8)]
 
 
-def write(store):
+def write(store, backup):
     for name in ("checkpointed", "logged"):
         store.cluster.checkpoint()
         store.sql(f"CREATE TABLE {name} (id uuid PRIMARY KEY, n int, c char(4) UNIQUE, j jsonb, a uuid[])")
@@ -39,12 +37,12 @@ def write(store):
         store.table(f"{name}_child").insert([row[:1] for row in ROWS]).result()
     prices = {"p": PRICES}
     store.create_table("prices", like=prices, primary_key="p", partition="checksum").insert(prices).result()
-    crescando.backup(store, Path(sys.argv[1], "backup-4-spellings"))
+    crescando.backup(store, backup)
 
 
 @pytest.fixture(params=["logged", "checkpointed", "restored"])
 def old(request, tmp_path):
-    """A store in the default dialect, and the name of a table with `ROWS`."""
+    """A store, and the name of a table with `ROWS`."""
     is_restored = request.param == "restored"
     if not is_restored:
         shutil.copytree(STORES / "format-4-spellings", tmp_path / "db")
@@ -59,12 +57,10 @@ def test_rows_survive_updates_rewrites_and_backups(old, tmp_path):
     store, name = old
     assert store.table(name).select(order_by="n").rows() == ROWS
     store.sql(f"UPDATE {name} SET n = -n, j = CASE WHEN n = 9 THEN '1' ELSE j END, a = a")
-    with store.subsession(dialect="postgres") as session:
-        session.sql("BEGIN")
-        assert len(session.sql(f"SELECT n FROM {name} FOR UPDATE")) == len(ROWS)
-        session.sql(f"UPDATE {name} t SET n = -n FROM {name}_child k WHERE k.id = t.id")
-        session.sql(f"ALTER TABLE {name} ALTER n TYPE bigint")
-        session.sql("COMMIT")
+    with store.begin() as tx:
+        assert len(tx.sql(f"SELECT n FROM {name} FOR UPDATE")) == len(ROWS)
+        tx.sql(f"UPDATE {name} t SET n = -n FROM {name}_child k WHERE k.id = t.id")
+        tx.sql(f"ALTER TABLE {name} ALTER n TYPE bigint")
     store.sql(f"ALTER TABLE {name} ALTER COLUMN n TYPE smallint")
     crescando.backup(store, tmp_path / "backup")
     with crescando.open() as restored:
@@ -81,10 +77,9 @@ def test_rows_are_found_as_written_and_can_be_repaired(old):
     assert store.sql(f"DELETE FROM {name} WHERE id IN (SELECT id FROM {name} WHERE n = 2)").affected == 1
     assert table.delete(col("id") == "no uuid").result().affected == 1
     assert table.update(col("id") == OTHER, {"j": "[1,2]"}).result().affected == 1
-    with store.subsession(dialect="postgres") as session:
-        session.sql(f"ALTER TABLE {name}_child DROP CONSTRAINT {name}_child_id_fkey")
-        session.sql(f"ALTER TABLE {name} ALTER id TYPE uuid, ALTER c TYPE char(4), ALTER j TYPE jsonb")
-        session.sql(f"ALTER TABLE {name}_child ALTER id TYPE uuid")
+    store.sql(f"ALTER TABLE {name}_child DROP CONSTRAINT {name}_child_id_fkey")
+    store.sql(f"ALTER TABLE {name} ALTER id TYPE uuid, ALTER c TYPE char(4), ALTER j TYPE jsonb")
+    store.sql(f"ALTER TABLE {name}_child ALTER id TYPE uuid")
     assert table.select("id, n, c, j", order_by="n").rows() == [
         ROWS[0][:4],
         (OTHER.lower(), 3, "cd", "[1, 2]"),
@@ -94,9 +89,9 @@ def test_rows_are_found_as_written_and_can_be_repaired(old):
 
 def test_views_and_checks_on_old_columns_compare_strings_as_written(old):
     store, name = old
-    store.sql(f"CREATE VIEW v AS SELECT n FROM {name} WHERE id = '{KEY.upper()}' OR c = 'ab  '")
+    stored_view(store, "v", f"SELECT n FROM {name} WHERE id = '{KEY.upper()}' OR c = 'ab  '")
     assert store.sql("SELECT n FROM v").rows() == [(2,)]
-    store.sql(f"ALTER TABLE {name} ADD CHECK (c <> 'ef  ')")
+    store.table(name).add_constraint(crescando.Check("c <> 'ef  '"))
     row = ("any string", 5, "ef", "{", ["y"])
     store.table(name).insert(row).result()
     assert store.table(name).select(order_by="n").rows() == [*ROWS, row]
@@ -108,8 +103,3 @@ def test_wide_decimal_keys_keep_their_positions(old):
     assert [store.table("prices").count(col("p") == each) for each in PRICES] == [1] * len(PRICES)
     store.table("prices").upsert({"p": PRICES, "note": ["seen"] * len(PRICES)}).result()
     assert store.table("prices").count() == len(PRICES)
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder, installed(Path(folder), "checksum", "Checksum"):
-        sample.write_crashed(Path(sys.argv[1], "format-4-spellings"), write, storages=2, dialect="postgres")

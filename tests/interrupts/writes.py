@@ -63,7 +63,7 @@ def locking_update(on):
 
 @kind("accounts")
 def update_returning(on):
-    on.postgres.sql("UPDATE accounts SET n = n + 1 RETURNING 10 / n")
+    on.store.sql("UPDATE accounts SET n = n + 1 RETURNING 10 / n")
 
 
 @kind("accounts")
@@ -83,13 +83,13 @@ def new_session(on):
 
 
 def _last_ticket(store):
-    with store.subsession(dialect="postgres") as session:
+    with store.subsession() as session:
         return session.sql("SELECT last_value FROM tickets").rows()[0][0]
 
 
-@kind(_last_ticket, 5, before=lambda on: on.postgres.sql("SELECT setval('tickets', 1)"))
+@kind(_last_ticket, 5, before=lambda on: on.store.sql("SELECT setval('tickets', 1)"))
 def set_value(on):
-    on.postgres.sql("SELECT setval('tickets', 6)")
+    on.store.sql("SELECT setval('tickets', 6)")
 
 
 @kind("orders")
@@ -134,7 +134,7 @@ def supplied_key(on):
 
 @kind("items", 1)
 def next_value(on):
-    on.postgres.sql("INSERT INTO items VALUES (nextval('tickets'), 1, 1)")
+    on.store.sql("INSERT INTO items VALUES (nextval('tickets'), 1, 1)")
 
 
 @kind("events")
@@ -153,7 +153,7 @@ def delete(on):
 
 @kind("accounts")
 def nowait(on):
-    on.postgres.sql_nowait("UPDATE accounts SET n = n + 1 WHERE n >= 0").result()
+    on.store.sql_nowait("UPDATE accounts SET n = n + 1 WHERE n >= 0").result()
 
 
 @kind("events")
@@ -262,10 +262,10 @@ def create_table_as(on):
 
 @kind(_has_copy, 2, before="DROP TABLE IF EXISTS copy")
 def ddl_in_transaction(on):
-    on.locking_postgres.sql("BEGIN")
-    on.locking_postgres.sql("CREATE TABLE copy (id bigint REFERENCES checked)")
-    on.locking_postgres.sql("INSERT INTO copy VALUES (1)")
-    on.locking_postgres.sql("COMMIT")
+    on.locking.sql("BEGIN")
+    on.locking.sql("CREATE TABLE copy (id bigint REFERENCES checked)")
+    on.locking.sql("INSERT INTO copy VALUES (1)")
+    on.locking.sql("COMMIT")
 
 
 @kind(_has_copy, -3, before="CREATE TABLE IF NOT EXISTS copy AS SELECT * FROM accounts")
@@ -305,15 +305,13 @@ class Writer:
         self._write, self._table, self._unit, self._before = KINDS[name]
         for statement in TABLES:
             store.sql(statement, timeout_s=120)
-        self.store, self.postgres = store, store.subsession(dialect="postgres")
-        self.locking, self.locking_postgres = store.subsession(), store.subsession(dialect="postgres")
-        for each in (self.locking, self.locking_postgres):
-            each.locking.is_default = True
+        self.store, self.locking = store, store.subsession()
+        self.locking.locking.is_default = True
         self.partial = store.subsession(atomic_statements=False)
-        self._sessions = store, self.partial, self.postgres, self.locking, self.locking_postgres
+        self._sessions = store, self.partial, self.locking
         for each in self._sessions:
             each.locking.idle_s = 0  # No lock expires by itself.
-        self.postgres.sql("CREATE SEQUENCE tickets", timeout_s=120)
+        store.sql("CREATE SEQUENCE tickets", timeout_s=120)
         self.connection = dbapi.connect(self.locking)
         self.prepared = store.table("accounts").prepare_update("id = ?", {"n": crescando.col("n") + 1})
         self.keys, self.file = count(10**6, 10**6), folder / "rows.csv"

@@ -144,16 +144,13 @@ def oracle():
 def differences(oracle, seed, storages, n_batches=N_BATCHES):
     """Yield the operations whose results differ."""
     rng, n_failed = random.Random(seed), 0
-    with crescando.open(
-        storages=storages, replication=1, dialect=rng.choice(["crescando", "postgres"])
-    ) as store:
+    with crescando.open(storages=storages, replication=1) as store:
         for name, definition in TABLES.items():
             oracle.execute(f"DROP TABLE IF EXISTS {name}")
             rows = tuple((x, x % N_GROUPS, x, x % 20, "x") for x in range(0, N_KEYS, 2))
             for statement in f"CREATE TABLE {name} ({definition})", Write(name, rows=rows).sql():
                 oracle.execute(statement)
-                with store.subsession(dialect="postgres") as session:  # It enforces the length of strings.
-                    session.sql(statement)
+                store.sql(statement)
         for _ in range(n_batches):
             operations = [draw_operation(rng) for _ in range(rng.choice([3, 10, 40]))]
             operations += [f"SELECT * FROM {name}" for name in TABLES]

@@ -97,8 +97,8 @@ def test_a_read_does_not_overtake_a_write_that_a_schema_change_has_outdated(stor
 )
 def test_a_not_null_column_does_not_hide_the_error_of_its_value(store, value, sqlstate):
     create(store, "(id bigint PRIMARY KEY, a int NOT NULL)").insert(numbered(40)).result()
-    with store.subsession(dialect="postgres") as session, pytest.raises(OperationError) as raised:
-        session.sql(f"UPDATE t SET a = {value}")
+    with pytest.raises(OperationError) as raised:
+        store.sql(f"UPDATE t SET a = {value}")
     assert raised.value.sqlstate == sqlstate
 
 

@@ -246,12 +246,9 @@ def test_a_deadlock_through_the_local_waits_of_two_clients_ends_its_last_wait(pa
         transaction.commit()
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize("n_clients", [1, 2])
-def test_a_deadlock_names_both_statements(pair, pool, stack, n_clients, dialect):
-    first, second = (
-        stack.enter_context(x.subsession(dialect=dialect)) for x in (pair[0], pair[n_clients - 1])
-    )
+def test_a_deadlock_names_both_statements(pair, pool, stack, n_clients):
+    first, second = (stack.enter_context(x.subsession()) for x in (pair[0], pair[n_clients - 1]))
     one, two = first.begin(locks=True), second.begin(locks=True)
     one.sql(LOCK.format("a", 1))
     two.sql(LOCK.format("a", 2))

@@ -18,7 +18,7 @@ ADD = "UPDATE t SET n = n + 1 WHERE id = $1"
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=10) as opened:
+    with crescando.open(timeout_s=10) as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, n int)", timeout_s=120)
         opened.sql("INSERT INTO t VALUES (0, 0), (1, 0), (2, 0)", timeout_s=120)
         opened.locking.idle_s = 0
@@ -117,7 +117,7 @@ def test_an_interrupt_at_any_point_leaves_the_others_running(store, transaction)
 @full_only
 def test_the_interrupts_find_a_round_that_the_main_thread_sends(monkeypatch):
     monkeypatch.setattr(rounds, "run_uninterrupted", lambda _session, work: work())
-    with crescando.open(dialect="postgres", timeout_s=1) as store:
+    with crescando.open(timeout_s=1) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)", timeout_s=120)
         store.sql("INSERT INTO t VALUES (0, 0), (1, 0)", timeout_s=120)
         with pytest.raises(crescando.errors.DeadlineError):

@@ -228,7 +228,8 @@ def test_read_committed_sees_new_commits_and_validates_only_its_writes(store):
         "INSERT INTO log SELECT sum(n) FROM t",
         "UPDATE t SET n = (SELECT n FROM t WHERE id = 1) WHERE id = 2",
         "SELECT n FROM t WHERE id = 1 FOR UPDATE",
-        f"{JOIN} FOR SHARE OF a NOWAIT",
+        f"{JOIN} FOR SHARE OF a",
+        "SELECT a.n + b.n FROM t a JOIN t b ON a.id = b.id FOR SHARE OF a NOWAIT",
         "DELETE FROM t WHERE id IN (SELECT id FROM t WHERE n = 1 ORDER BY id LIMIT 2 FOR UPDATE SKIP LOCKED)",
     ],
 )
@@ -244,10 +245,11 @@ def test_read_committed_conflicts_on_what_a_write_has_read(store, write):
 @pytest.mark.parametrize(
     ("statements", "error", "message"),
     [
-        (["BEGIN ISOLATION LEVEL CHAOS"], errors.NotSupportedError, "ISOLATION LEVEL"),
-        (["BEGIN READ ONLY,"], errors.NotSupportedError, "form of BEGIN"),
+        (["BEGIN ISOLATION LEVEL CHAOS"], errors.SqlError, 'at or near "CHAOS"'),
+        (["BEGIN READ ONLY,"], errors.SqlError, "BEGIN takes ISOLATION LEVEL"),
+        (["BEGIN", "COMMIT NOW"], errors.SqlError, "Use COMMIT alone"),
         (["BEGIN", "COMMIT AND CHAIN"], errors.NotSupportedError, "form of COMMIT"),
-        (["BEGIN", "SET TRANSACTION"], errors.NotSupportedError, "form of SET"),
+        (["BEGIN", "SET TRANSACTION"], errors.SqlError, "SET TRANSACTION takes ISOLATION LEVEL"),
         (["SET TRANSACTION READ ONLY"], errors.StatementError, "no transaction is open"),
         (["BEGIN", TOTAL, "SET TRANSACTION READ ONLY"], errors.StatementError, "must precede"),
         (["SAVEPOINT a"], errors.StatementError, "no transaction is open"),

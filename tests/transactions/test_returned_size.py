@@ -61,11 +61,6 @@ def batched(store):
     return deleted.result()
 
 
-def in_postgres_dialect(store):
-    with store.subsession(dialect="postgres") as session:
-        return session.sql("UPDATE t SET n = n + 1 RETURNING body")
-
-
 WRITES = {
     "delete": lambda x: x.sql("DELETE FROM t WHERE n >= 0 RETURNING body"),
     "computed": lambda x: x.sql("UPDATE t SET n = 0 RETURNING upper(body)"),
@@ -73,7 +68,7 @@ WRITES = {
     "many keys": lambda x: x.sql(f"DELETE FROM t WHERE id IN {tuple(range(N))} RETURNING body"),
     "awaited": awaited,
     "batched": batched,
-    "postgres": in_postgres_dialect,
+    "incremented": lambda x: x.sql("UPDATE t SET n = n + 1 RETURNING body"),
 }
 
 

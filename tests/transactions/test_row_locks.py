@@ -12,7 +12,13 @@ import pytest
 import crescando
 from crescando.client.locks import locker
 from crescando.client.locks.table import LockTable
-from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
+from crescando.errors import (
+    ConflictError,
+    ConstraintError,
+    DeadlockError,
+    LockNotAvailableError,
+    NotSupportedError,
+)
 from crescando.transactions import write_paths
 from crescando.transactions.buffer import locking_overlay
 from crescando.transactions.commit import rounds
@@ -369,17 +375,13 @@ def test_a_commit_without_a_key_validates_the_rows_that_equal_its_own(store, cha
     assert store.sql("SELECT * FROM bag ORDER BY id, n").rows() == rows
 
 
-def test_a_subquery_with_parameters_locks_and_an_aggregate_is_validated(store):
+def test_a_subquery_with_parameters_locks_and_an_aggregate_is_refused(store):
     query = "WITH a AS (SELECT id FROM accounts WHERE id > ? ORDER BY id LIMIT ? FOR UPDATE SKIP LOCKED) "
     with store.begin(locks=True) as first, store.begin(locks=True) as second:
         found = [each.sql(query + "SELECT id + ? FROM a", (1, 2, 10)).rows() for each in (first, second)]
     assert found == [[(12,), (13,)], [(14,), (15,)]]
-    tx = store.begin(locks=True)
-    tx.sql("SELECT sum(euro) FROM accounts FOR UPDATE")
-    store.sql("UPDATE accounts SET euro = 0 WHERE id = 1")
-    tx.sql("UPDATE accounts SET euro = 0 WHERE id = 2")
-    with pytest.raises(ConflictError):
-        tx.commit()
+    with store.begin(locks=True) as tx, pytest.raises(NotSupportedError, match="in a query of their own"):
+        tx.sql("SELECT sum(euro) FROM accounts FOR UPDATE")
 
 
 def test_the_first_lookup_of_composite_keys_accepts_any_random_seed(monkeypatch):

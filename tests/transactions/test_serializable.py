@@ -53,18 +53,21 @@ def draw(rng, has_key):
             "TRUE",
         ]
     )
-    rows = ", ".join(
-        f"({rng.randrange(30)}, '{b}', {n or 'NULL'}, 's{a}')" for _ in range(rng.choice((1, 2, 20)))
+    keys = [rng.randrange(30) for _ in range(rng.choice((1, 2, 20)))]
+    # Unlike in SQLite, DO UPDATE cannot change a row twice.
+    rows, distinct = (
+        ", ".join(f"({key}, '{b}', {n or 'NULL'}, 's{a}')" for key in each)
+        for each in (keys, dict.fromkeys(keys))
     )
     upserts = [
         f"INSERT INTO d VALUES {rows} ON CONFLICT DO NOTHING",
         f"INSERT OR REPLACE INTO d VALUES {rows}",
-        f"INSERT INTO d VALUES {rows} ON CONFLICT ({has_key}) DO UPDATE SET n = d.n + excluded.n",
+        f"INSERT INTO d VALUES {distinct} ON CONFLICT ({has_key}) DO UPDATE SET n = d.n + excluded.n",
     ]
     return rng.choice(
         [
             f"SELECT * FROM d WHERE {where}",
-            f"SELECT a, n * 2 FROM d WHERE {where} ORDER BY n DESC, a LIMIT 3",
+            f"SELECT a, n * 2 FROM d WHERE {where} ORDER BY n DESC NULLS LAST, a LIMIT 3",
             f"SELECT count(*), sum(n), min(s), count(DISTINCT n) FROM d WHERE {where}",
             f"SELECT n, count(*), max(a) FROM d WHERE {where} GROUP BY n",
             f"SELECT x.a, y.s FROM d x JOIN d y ON x.n = y.a WHERE x.a < {a}",
@@ -319,12 +322,11 @@ def test_misuse(store):
 
     for call, message in (
         (lambda: store.sql("COMMIT"), "no transaction is open"),
-        (lambda: store.sql("BEGIN EXCLUSIVE"), "not supported"),
+        (lambda: store.sql("BEGIN EXCLUSIVE"), "BEGIN takes ISOLATION LEVEL"),
         (lambda: store.run_transaction(coroutine), "run_transaction_async"),
         (lambda: asyncio.run(store.run_transaction_async(id)), "not asynchronous"),
         (lambda: store.run_transaction(lambda tx: tx.commit()), "ends its transaction itself"),
         (lambda: store.run_transaction(lambda tx: tx.sql("ROLLBACK")), "inside this transaction"),
-        (lambda: store.run_transaction(lambda tx: tx.sql("DROP TABLE t")), "DDL"),
         (lambda: store.run_transaction(lambda tx: tx.table("t").subscribe()), "cannot subscribe"),
         (lambda: store.run_transaction(lambda tx: tx).sql("DELETE FROM t"), "has ended"),
     ):
@@ -332,6 +334,6 @@ def test_misuse(store):
             call()
     tx = store.begin()
     tx.sql("DELETE FROM t")
-    with pytest.raises(errors.StatementError, match="commit or roll back first"):
-        tx.sql("DROP TABLE t")
+    tx.sql("DROP TABLE t")
+    tx.rollback()
     assert held(store) == {1: 50, 2: 0}
