@@ -77,6 +77,8 @@ class Inputs:
     """The expressions that read a constant string as another type."""
     guards: list[Node] = field(default_factory=list)
     """The distinct conditions under which the parameters that `branches` has derived are NULL."""
+    unnormalised_types: set[Type] = field(default_factory=set)
+    """The types whose columns are compared with constants as strings; see `as_written`."""
     _by_derivation: dict[object, _DerivedParameter] = field(default_factory=dict)
 
     def derive(self, derivation: Derivation) -> int:

@@ -29,6 +29,7 @@ from crescando.sql.postgres import (
     rules,
     values,
 )
+from crescando.sql.postgres.as_written import unnormalised_types, without_padding
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
@@ -134,7 +135,12 @@ class ScalarBinder(ABC):
         schema = self.used[name] = self.schemas.get(name)
         if schema is None:
             raise missing_table(name, position)
-        return schema
+        if self.system:
+            return schema
+        types = unnormalised_types(schema, self.schemas)
+        padded_types = {each for each in types if each.name == "bpchar"}
+        self.inputs.unnormalised_types |= types - padded_types
+        return without_padding(schema) if padded_types else schema
 
     def condition(self, node: Node, place: str) -> Node:
         """Bind a boolean expression."""

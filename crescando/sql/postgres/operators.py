@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres import loose_constants, meanings, numerics, rows, rules
+from crescando.sql.postgres import as_written, loose_constants, meanings, numerics, rows, rules
 from crescando.sql.postgres.bound_values import Meaning
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
@@ -59,7 +59,7 @@ def ignores_spaces(values: Sequence[Value]) -> bool:
 
 def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     """Convert the first value and those that it is compared with."""
-    values = loose_constants.adapted_operands(values)
+    values = as_written.operands(loose_constants.adapted_operands(values))
     first = next((each for each in values if each.type != UNKNOWN), None)
     for each in values:
         if (
@@ -228,6 +228,7 @@ def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value
 
 def like(value: Value, key: str, pattern: Value, escape: Value | None = None) -> Node:
     """Bind ``like`` or ``ilike``."""
+    value, pattern = as_written.operands((value, pattern))
     if not {value.type.category, pattern.type.category} <= {"string", "unknown"}:
         raise _missing(value, key.upper(), pattern)
     if escape and not escape.literal:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from crescando.datatypes.array_literals import join_array
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, long_lists, meanings, operators, rows
+from crescando.sql.postgres import arrays, as_written, long_lists, meanings, operators, rows
 from crescando.sql.postgres.array_items import liftable_items
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
@@ -33,6 +33,7 @@ def quantified(
     value: Value, symbol: str, array: Value, operation: Callable[[Value, Value], Value], *, is_all: bool
 ) -> Value:
     """Bind the test. `operation` binds the operator for two values."""
+    value, array = as_written.operands((value, array))
     meaning = array.meaning
 
     def test_element(element: Value) -> Value:

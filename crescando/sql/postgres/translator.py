@@ -75,7 +75,10 @@ class PostgresTranslator:
                 values = variant.lifted.values_for(split.sources)
                 if values and variant.translated.is_current(schemas):
                     return _sharing(
-                        variant, text, values, partial(CLOCK.get().run, _parsed, text, schemas, oids)
+                        variant,
+                        text,
+                        values,
+                        partial(CLOCK.get().run, _parsed, text, schemas, oids, self._system),
                     )
         return splits
 
@@ -143,7 +146,11 @@ def _splits(text: str) -> list[SplitStatement]:
     return [split, SplitStatement(text, joins_lists=False)] if split.has_lists else [split]
 
 
-def _parsed(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int]) -> Parsed:
+def _parsed(
+    text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int], system: SystemCatalog | None
+) -> Parsed:
     """Bind a statement as it is written, because the shared plan has failed or does not exist."""
-    translated, _ = bound_in_any_case(Statement(text), schemas, lambda each: each.bound(schemas, oids))
+    translated, _ = bound_in_any_case(
+        Statement(text), schemas, lambda each: each.bound(schemas, oids, system)
+    )
     return parsed_from(translated.source)

@@ -14,7 +14,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import literals, xmax
+from crescando.sql.postgres import as_written, literals, xmax
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.loose_constants import adapted
@@ -199,7 +199,7 @@ class WriteBinder(SelectBinder):
         return _DEFAULT if node.key == "default" else self.expression(node)
 
     def _assigned(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
-        kind = type_of(column)
+        kind = type_of(column) if self.system else as_written.assigned_type(value, column)
         return assigned(adapted(value, kind), kind, column.name)
 
     def _stored(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
