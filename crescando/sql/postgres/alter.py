@@ -1,12 +1,13 @@
 """Binds ALTER TABLE. The actions are put into the order in which PostgreSQL applies them.
 
-An expression is thus typed by the columns as its pass sees them, and the store cannot fall back on the
-written order, in which it accepts more than PostgreSQL.
+An expression is thus typed by the columns as its pass sees them. The written order applies only to statements
+that PostgreSQL rejects: those that combine RENAME with other actions and, in an embedded session, those that
+change a column or constraint in an earlier pass than the one that adds it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from crescando.catalog.constraints import Check, ForeignKey
 from crescando.catalog.originals import template_for
@@ -34,8 +35,9 @@ def bind_alteration(node: Node, binder: StatementBinder) -> None:
     if node.value is not None:
         raise node.value
     table, actions = _Table(binder, binder.schema_of(node.name, position_of(node.this))), node.expressions
-    # PostgreSQL allows RENAME only alone. The store applies such a statement as it is written.
-    if not any(map(is_rename, actions)):
+    if not (
+        any(map(is_rename, actions)) or (binder.system is None and _changes_addition(actions, table.schema))
+    ):
         actions = sorted(actions, key=lambda each: PASSES[each.key])
     additions = [each for each in actions if each.key == "add column"]
     for action in actions:
@@ -47,6 +49,22 @@ def bind_alteration(node: Node, binder: StatementBinder) -> None:
     node.args["expressions"] = table.actions
 
 
+def _changes_addition(actions: Sequence[Node], schema: TableSchema) -> bool:
+    """Return whether an action needs a column or constraint that a later pass adds."""
+    added = {("column", name): -1 for name in schema.column_names}
+    added |= {("constraint", name): -1 for name in schema.constraint_names}
+    for action in actions:
+        if action.key in ("primary key", "unique", "check", "foreign key"):
+            added.setdefault(("constraint", action.text("name")), PASSES[action.key])
+        elif action.key == "add column":
+            added.setdefault(("column", action.name), PASSES[action.key])
+        elif not action.args.get("may_be_missing"):
+            kind = "constraint" if action.key.endswith(" constraint") else "column"
+            if added.get((kind, action.name), -1) > PASSES[action.key]:
+                return True
+    return False
+
+
 class _Table:
     """What the binder must know of a table after the actions so far.
 
@@ -56,6 +74,8 @@ class _Table:
         The bound actions.
     types : dict
         The current type of each column.
+    stored_names : dict
+        For each column that the statement has not added, its name in the stored table.
     defaults : dict
         The columns that still have their stored default.
     required, serials, identities : set
@@ -70,6 +90,7 @@ class _Table:
         schema = schema.without_domain_rules()
         self.binder, self.schema, self.actions = binder, schema, list[Node]()
         self.types = {each.name: type_of(each) for each in schema.columns}
+        self.stored_names = {name: name for name in self.types}
         self.defaults = {each.name: each for each in schema.columns if each.default}
         self.required = {each.name for each in schema.columns if not each.nullable}
         self.serials = {each.name for each in schema.columns if each.is_serial}
@@ -108,6 +129,7 @@ class _Table:
                         self.actions.insert(-1, Node("drop constraint", **args))
                     self.key = ()
                 self.types.pop(name, None)
+                self.stored_names.pop(name, None)
                 self.defaults.pop(name, None)
                 self.checks = [each for each in self.checks if name not in each.columns]
                 for names in (self.required, self.serials, self.identities):
@@ -119,12 +141,28 @@ class _Table:
                 raise PostgresError("42P07", f'relation "{self.schema.name}" already exists')
             case "rename":
                 require_no_type(action.text("to"), self.binder)
+            case "rename column":
+                self._rename(name, action.text("to"))
             case "rename constraint" if action.text("to") == name:
                 raise PostgresError("42710", f'constraint "{name}" already exists')
             case "set placement":
                 pass
             case key if name and not is_rename(action) and not key.endswith(" constraint"):
                 self._alter(self._see(self.types).scope.column("", name, position_of(action.this)), action)
+
+    def _rename(self, old: str, new: str) -> None:
+        """Let later actions use a column's new name. The store reports a missing or duplicate one."""
+        if old in self.types:
+            self.types[new] = self.types.pop(old)
+        if old in self.stored_names:
+            self.stored_names[new] = self.stored_names.pop(old)
+        if old in self.defaults:
+            self.defaults[new] = self.defaults.pop(old)
+        for names in (self.required, self.serials, self.identities):
+            if old in names:
+                names.remove(old)
+                names.add(new)
+        self.key = tuple(new if each == old else each for each in self.key)
 
     def _see(self, types: Mapping[str, Type]) -> StatementBinder:
         """Return the binder, with these as the columns that expressions can name."""
@@ -166,14 +204,18 @@ class _Table:
     def _change_type(self, column: Value, kind: Type, action: Node) -> None:
         name, schema, using = column.name, self.schema, action.args["using"]
         before = {each.name: type_of(each) for each in schema.columns}
-        if before.setdefault(name, column.type) != column.type:
+        stored_name = self.stored_names.get(name)
+        if stored_name and before[stored_name] != column.type:
             raise PostgresError("0A000", f'cannot alter type of column "{name}" twice')
         self._require_convertible(column, kind)
         self.types[name] = kind
-        value = assigned(self._see(before).expression(using) if using else column, kind, name)
+        binder = self._see(before)  # USING is evaluated on the stored rows.
+        old = binder.scope.column("", stored_name, position_of(action.this)) if stored_name else column
+        value = assigned(binder.expression(using) if using else old, kind, name)
         if value.literal and kind.is_integer:  # A constant must fit even if the table is empty.
             value = converted(value, kind)
-        action.args["using"] = None if value.node.equals(column.node) else row_expression(value.node)
+        needs_conversion = (using or stored_name) and not value.node.equals(old.node)
+        action.args["using"] = row_expression(value.node) if needs_conversion else None
         if sql := next((each.generated for each in schema.columns if each.name == name), ""):
             if using:
                 raise PostgresError("42611", f'cannot specify USING for generated column "{name}"')
