@@ -28,7 +28,7 @@ PREFIXES = list(dict.fromkeys(prefix for _, prefix in SPELLINGS))
 @pytest.fixture(scope="module")
 def shared():
     """Each schema has a table `t` and a view `v`, whose only row identifies the schema."""
-    with crescando.open(dialect="postgres", timeout_s=120) as store:
+    with crescando.open(timeout_s=120) as store:
         for number, schema in enumerate(("public", "app", '"Two Words"', '"a.b"')):
             store.sql(f"CREATE SCHEMA IF NOT EXISTS {schema}")
             store.sql(f"CREATE TABLE {schema}.t (id bigint PRIMARY KEY)")
@@ -37,9 +37,9 @@ def shared():
         yield store
 
 
-@pytest.fixture(params=["crescando", "postgres"])
-def store(shared, request):
-    with shared.subsession(dialect=request.param) as session:
+@pytest.fixture
+def store(shared):
+    with shared.subsession() as session:
         yield session
 
 

@@ -10,11 +10,11 @@ from decimal import Decimal
 from typing import NamedTuple
 
 SETUP = ("CREATE TYPE mood AS ENUM ('calm', 'keen')", "CREATE DOMAIN token AS uuid")
-"""Statements in PostgreSQL's dialect that create the user-defined types of `VALUES`."""
+"""Statements that create the user-defined types of `VALUES`."""
 
 
 class Spelled(NamedTuple):
-    """One value of a type of PostgreSQL's dialect.
+    """One value of a SQL type.
 
     `value` is what a query returns, and `objects` are further Python values for it. SQL and files take the
     `strings`; Python and data frames take them too if `takes_strings`. The type rejects `invalid`.

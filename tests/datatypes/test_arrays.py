@@ -11,6 +11,7 @@ from crescando import DataType
 from crescando.datatypes.array_literals import ELEMENTS_MAX, join_array, split_array
 from crescando.errors import CrescandoError
 from tests.scale import full_only
+from tests.stored_sql import stored_sql
 
 ASCENDING = {
     "bool": [False, True],
@@ -26,12 +27,6 @@ ASCENDING = {
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
-        yield opened
-
-
-@pytest.fixture(scope="module")
-def native():
     with crescando.open() as opened:
         yield opened
 
@@ -57,12 +52,12 @@ def test_an_array_survives_its_string_form():
     assert split_array(join_array(elements)) == elements
 
 
-def test_the_default_dialect_has_array_columns(native):
-    native.sql("CREATE TABLE own (id INTEGER PRIMARY KEY, a INTEGER[], b JSONB[])")
-    native.sql("INSERT INTO own (id, a) VALUES (1, '{3,NULL}'), (2, ?)", [[4]])
-    assert native.sql("SELECT a FROM own WHERE array_has(a, 3)").rows() == [([3, None],)]
+def test_array_columns_take_literals_and_lists(store):
+    store.sql("CREATE TABLE own (id INTEGER PRIMARY KEY, a INTEGER[], b JSONB[])")
+    store.sql("INSERT INTO own (id, a) VALUES (1, '{3,NULL}'), (2, ?)", [[4]])
+    assert store.sql("SELECT a FROM own WHERE 3 = ANY (a)").rows() == [([3, None],)]
     query = "SELECT array_agg(x ORDER BY x) FROM (SELECT unnest(a) AS x FROM own) AS u"
-    assert native.sql(query).rows() == [([None, 3, 4],)]
+    assert store.sql(query).rows() == [([3, 4, None],)]
 
 
 def test_defaults_and_checks_take_arrays(store):
@@ -119,9 +114,9 @@ def test_a_select_list_can_generate_a_million_rows(store):
 @pytest.mark.parametrize(
     "expression", ["", "$9", "$0 $0", "$0 none/1", "$0 ::none", "$0 $0 in/2", "not/-1", "$0"]
 )
-def test_an_invalid_element_expression_is_a_row_error(native, expression):
+def test_an_invalid_element_expression_is_a_row_error(store, expression):
     with pytest.raises(CrescandoError) as caught:
-        native.sql("SELECT array_any(CAST('{1}' AS INTEGER[]), ?)", [expression]).rows()
+        stored_sql(store, "SELECT array_any(CAST('{1}' AS INTEGER[]), ?)", [expression]).rows()
     assert caught.value.sqlstate == "0A000"
 
 

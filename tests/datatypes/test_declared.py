@@ -24,7 +24,7 @@ from tests.scale import quick_cover
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", storages=2) as opened:
+    with crescando.open(storages=2) as opened:
         yield opened
 
 
@@ -123,13 +123,15 @@ def test_a_dict_that_does_not_fit_is_rejected(store, kind, value):
         store.sql("INSERT INTO t VALUES (0, $1)", [value])
 
 
-@pytest.mark.parametrize("kind", ["CHAR(40)", "CHAR(40) ENFORCED", "UUID", "JSON", "JSONB"])
-def test_a_column_of_the_default_dialect_holds_any_string(store, kind):
+@pytest.mark.parametrize("declared", ["char(40)", "uuid", "json", "jsonb"])
+def test_a_column_that_is_not_normalised_holds_any_string(store, declared):
     values = ["a ", KEY.upper(), KEY, '{"a":1}']
-    with store.subsession(dialect="crescando") as own:
-        create(own, kind).insert(list(enumerate(values))).result()
-        assert stored(own) == values
-        assert [own.table("t").count(col("v") == each) for each in values] == [1] * len(values)
+    columns = ColumnDef("n", DataType.INT32), ColumnDef("v", DataType.STRING, declared=declared)
+    store.sql("DROP TABLE IF EXISTS t")
+    table = store.create_table(TableSchema("t", columns, ""))
+    table.insert(list(enumerate(values))).result()
+    assert table.select(order_by="n").column("v") == values
+    assert [table.count(col("v") == each) for each in values] == [1] * len(values)
 
 
 @pytest.mark.parametrize(("kind", "padded"), [("varchar(2)[]", "a "), ("char(2)[]", "a ")])
@@ -149,7 +151,7 @@ def test_the_warning_for_null_names_the_stored_document(store, load):
 
 
 def test_a_column_is_still_normalised_after_a_restart(tmp_path):
-    with crescando.open(tmp_path, dialect="postgres") as first:
+    with crescando.open(tmp_path) as first:
         create(first, "uuid")
     with crescando.open(tmp_path) as second:
         second.table("t").insert((0, KEY.upper())).result()

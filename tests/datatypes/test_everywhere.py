@@ -39,13 +39,11 @@ def empty(store, kinds=KINDS):
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.value)
 def test_values_are_rows_constants_and_parameters(store, kind):
     table, name, values = empty(store, [kind]), NAMES[kind], values_of(kind)
-    postgres = store.session(table.name, dialect="postgres")
     writes = [
         lambda n, value: table.insert({"id": n, name: value}).result(),
         lambda n, value: table.upsert((n, value)).result(),
         lambda n, value: table.update(col("id") == n, {name: value}).result(),
         lambda n, value: store.sql(f"UPDATE {table.name} SET {name} = ? WHERE id = ?", (value, n)),
-        lambda n, value: postgres.sql(f"UPDATE {table.name} SET {name} = $1 WHERE id = $2", (value, n)),
         lambda n, value: store.sql(
             f"INSERT INTO {table.name} VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET {name} = excluded.{name}",
             (n, value),
@@ -57,14 +55,12 @@ def test_values_are_rows_constants_and_parameters(store, kind):
             write(n, value)
         assert repr(table.select(order_by="id").column(name)) == repr(values)
     query = f"SELECT count(*) FROM {table.name} WHERE {name}"
-    for value in values[:3]:
+    for value in values_of(kind)[:3]:
         n = values.count(value)
         assert table.count(col(name) == value) == table.count(col(name).isin([value])) == n
-        assert store.sql(
-            f"{query} = ? AND {name} IN ? AND {name} IN (?)", (value, [value], value)
-        ).rows() == [(n,)]
-    if kind.value not in ("int32[]", "int64[]", "float32[]"):  # PostgreSQL compares only arrays of one type.
-        assert postgres.sql(f"{query} = $1", values[:1]).rows() == [(values.count(values[0]),)]
+        assert store.sql(f"{query} = ? AND {name} IN (?)", (value, value)).rows() == [(n,)]
+        if not kind.descriptor.element:  # A list of arrays would have two dimensions.
+            assert store.sql(f"{query} IN ?", ([value],)).rows() == [(n,)]
 
 
 @pytest.mark.parametrize(
@@ -236,7 +232,7 @@ def test_an_invalid_field_is_located(store, tmp_path, kind, field):
         ("c_decimal_19_4 < 0.00011 AND c_decimal_19_4 NOT IN (0.00011)", True),
     ],
 )
-def test_expressions_in_the_own_dialect(store, expression, expected):
+def test_expressions_with_intervals_and_wide_decimals(store, expression, expected):
     for run in BOTH_PATHS:
         assert repr(run(store, f"SELECT {expression} FROM plain WHERE id = 0").rows()) == repr([(expected,)])
 
@@ -256,7 +252,7 @@ def test_a_table_like_a_result_has_its_types(store):
 
 
 def test_enums_and_domains_are_checked_and_restored(tmp_path):
-    with crescando.open(dialect="postgres") as first:
+    with crescando.open() as first:
         first.sql("CREATE TYPE mood AS ENUM ('sad', 'glad')")
         first.sql("CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
         first.sql("CREATE TABLE t (id positive PRIMARY KEY, one mood, many mood[])")

@@ -68,7 +68,7 @@ def test_length_and_containment_are_limited(monkeypatch):
 
 
 def test_an_unchecked_document_is_normalized_or_reported():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id integer PRIMARY KEY, doc jsonb)")
         # A `Column` is stored as it is, as in the restore of an old backup.
         documents = string_column(crescando.DataType.STRING, ['{"a":0, "a":{"z":1e1,"y":2}}', "{"], None)

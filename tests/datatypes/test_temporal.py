@@ -107,7 +107,7 @@ def test_functions_never_raise_and_their_vectors_agree(name):
 
 
 def test_python_values_keep_their_parts():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (i interval, t time)")
         [row] = store.sql("SELECT interval '1 mon 36 hours', time '24:00'").rows()
         assert row == (timedelta(days=31, hours=12), time.max)
@@ -119,7 +119,7 @@ def test_python_values_keep_their_parts():
 
 def test_the_table_api_rounds_to_the_precision():
     row = datetime(2024, 1, 1, 0, 0, 0, 600_000), time(0, 0, 0, 600_000), timedelta(seconds=0.6)
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, a timestamp(0), b time(0), c interval(0))")
         table = store.table("t")
         for rows in ([(1, *row)], [(2, *row)], [(3, *row), (4, None, None, None)]):
@@ -131,7 +131,7 @@ def test_the_table_api_rounds_to_the_precision():
 
 def test_an_embedded_session_has_its_own_zone_and_transaction_time():
     query, instant = "SELECT $1::date", [datetime(2024, 7, 2, tzinfo=UTC)]
-    with crescando.open(dialect="postgres") as store, store.subsession() as other:
+    with crescando.open() as store, store.subsession() as other:
         store.sql(f"SET TIME ZONE '{NEW_YORK}'")
         assert other.sql(query, instant).rows() == [(date(2024, 7, 2),)]
         assert store.sql_nowait(query, instant).result().rows() == [(date(2024, 7, 1),)]
@@ -151,17 +151,17 @@ def test_an_embedded_session_has_its_own_zone_and_transaction_time():
 
 def test_replay_and_views_need_no_zone_database(tmp_path, monkeypatch):
     def fill(store):
-        with store.subsession(dialect="postgres") as session:
+        with store.subsession() as session:
             session.sql("CREATE TABLE t (at timestamptz)")
             session.sql(f"SET TIME ZONE '{NEW_YORK}'")
             session.sql("INSERT INTO t VALUES ('2024-03-09 12:00')")
             session.sql("UPDATE t SET at = at + interval '1 day'")
-            session.sql("CREATE VIEW v AS SELECT at::text FROM t")
+            session.sql(f"CREATE VIEW v AS SELECT (at AT TIME ZONE '{NEW_YORK}')::text FROM t")
 
     write_crashed(tmp_path / "db", fill)
     monkeypatch.delattr(zones, "_read")
     with crescando.open(tmp_path / "db") as store:
-        assert store.sql("SELECT * FROM v").rows() == [("2024-03-10 12:00:00-04",)]
+        assert store.sql("SELECT * FROM v").rows() == [("2024-03-10 12:00:00",)]
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_evident_intervals_are_computed_as_integers(expression):
 
 
 def test_a_computed_bound_becomes_a_parameter():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql(f"SET TIME ZONE '{NEW_YORK}'")
         store.sql("CREATE TABLE t (at timestamptz)")
         for bound in ("now() - interval '1 day'", "current_date", "date '2024-01-01'"):

@@ -27,11 +27,11 @@ def sampled(case, size):
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory):
-    with crescando.open(storages=2) as own, own.subsession(dialect="postgres") as postgres:
+    with crescando.open(storages=2) as store:
         for statement in SETUP:
-            postgres.sql(statement)
-        engine = sa.create_engine("crescando://", connect_args={"database": own})
-        yield Target(postgres, own, engine, tmp_path_factory.mktemp("ways"))
+            store.sql(statement)
+        engine = sa.create_engine("crescando://", connect_args={"database": store})
+        yield Target(store, engine, tmp_path_factory.mktemp("ways"))
         engine.dispose()
 
 
@@ -49,7 +49,7 @@ def test_keys_are_equal(target, case):
 def test_the_matrix_finds_a_planted_bug(target, monkeypatch):
     monkeypatch.setattr(fitting, "_without_padding", lambda strings: strings)
     case = BY_TYPE["char(4)"]
-    cells = [cell for cell in attempts(case) if cell[0] in ("csv", "postgres literal")]
+    cells = [cell for cell in attempts(case) if cell[0] in ("csv", "literal")]
     assert {name for name, *_ in wrong_values(target, case, cells)} == {"csv"}
     assert {name for name, _ in duplicated_keys(target, case, cells)} == {"csv"}
 
@@ -83,28 +83,24 @@ def test_each_spelling_finds_the_key(target, case):
         assert target.table.count(col("v").isin([spelling])) == 1
         assert target.table.count(col("v") > spelling) == 0
         for query in queries:
-            assert target.own.sql(query, (spelling,)).rows() == [(-1,)], (query, spelling)
+            assert target.store.sql(query, (spelling,)).rows() == [(-1,)], (query, spelling)
     for string in case.strings:
         for query in queries:
-            for session in (target.own, target.postgres):
-                assert session.sql(query.replace("?", quoted(string))).rows() == [(-1,)], (query, string)
-    updated = target.own.sql_many("UPDATE t SET n = n + 1 WHERE v = ?", [(x,) for x in case.python_values])
+            assert target.store.sql(query.replace("?", quoted(string))).rows() == [(-1,)], (query, string)
+    updated = target.store.sql_many("UPDATE t SET n = n + 1 WHERE v = ?", [(x,) for x in case.python_values])
     assert updated == len(case.python_values)
 
 
 @pytest.mark.parametrize("kind", NORMALISED)
 def test_computed_values_defaults_and_new_types_are_normalised(target, kind):
-    case, sql = BY_TYPE[kind], target.own.sql
-    declared, plain = (
-        kind.replace(")", ") ENFORCED") + " NORMALIZED",
-        "text[]" if kind.endswith("]") else "text",
-    )
+    case, sql = BY_TYPE[kind], target.store.sql
+    plain = "text[]" if kind.endswith("]") else "text"
     spelling = quoted(case.strings[-1])
     sql("DROP TABLE IF EXISTS t")
-    sql(f"CREATE TABLE t (n int PRIMARY KEY, a {plain}, b {declared}, c {declared} DEFAULT {spelling})")
+    sql(f"CREATE TABLE t (n int PRIMARY KEY, a {plain}, b {kind}, c {kind} DEFAULT {spelling})")
     for n in range(3):
         sql(f"INSERT INTO t (n, a) VALUES (?, {spelling})", (n,))
-    sql("UPDATE t SET b = coalesce(b, a)")
-    sql(f"ALTER TABLE t ADD COLUMN d {declared} DEFAULT {spelling}")
-    sql(f"ALTER TABLE t ALTER COLUMN a TYPE {declared}")
-    assert sql("SELECT a, b, c, d FROM t").rows() == [(case.value,) * 4] * 3
+    sql(f"UPDATE t SET b = coalesce(b, a::{kind})")
+    sql(f"ALTER TABLE t ADD COLUMN d {kind} DEFAULT {spelling}")
+    sql(f"ALTER TABLE t ALTER COLUMN a TYPE {kind} USING a::{kind}")
+    assert target.table.select(["a", "b", "c", "d"]).rows() == [(case.value,) * 4] * 3

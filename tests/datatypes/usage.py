@@ -29,11 +29,9 @@ def fill(store):
     )
 
 
-@pytest.mark.parametrize(
-    ("dialect", "engine"), [("crescando", "kv"), ("crescando", "scan"), ("postgres", "scan")]
-)
-def test_statements(dialect, engine):
-    with crescando.open(spec=ClusterSpec(storages=2, engine=engine), dialect=dialect) as store:
+@pytest.mark.parametrize("engine", ["kv", "scan"])
+def test_statements(engine):
+    with crescando.open(spec=ClusterSpec(storages=2, engine=engine)) as store:
         fill(store)
         answer = store.sql("SELECT * FROM t ORDER BY at")
         assert (answer.rows(), answer.types) == (ROWS, (DataType("time"), DataType("macaddr")))
@@ -41,10 +39,9 @@ def test_statements(dialect, engine):
         assert answer.to_arrow().to_pydict() == answer.to_pandas().astype(object).where(
             lambda x: x.notna(), None
         ).to_dict("list")
-        marker = "$1" if dialect == "postgres" else "?"
         for query, params, expected in [
-            (f"SELECT address FROM t WHERE at = {marker}", (time(9, 30),), [(B,)]),
-            (f"SELECT count(*) FROM t WHERE address IN ('{A.upper()}', {marker})", (B.upper(),), [(3,)]),
+            ("SELECT address FROM t WHERE at = ?", (time(9, 30),), [(B,)]),
+            (f"SELECT count(*) FROM t WHERE address IN ('{A.upper()}', ?)", (B.upper(),), [(3,)]),
             (
                 "SELECT min(at), max(CAST(at AS text)) FROM t WHERE at BETWEEN '09:00' AND '11:00'",
                 (),

@@ -22,8 +22,7 @@ from crescando import col
 
 
 class Target(NamedTuple):
-    postgres: crescando.Session
-    own: crescando.Session
+    store: crescando.Session
     engine: sa.Engine
     folder: Path
     name: str = "t"
@@ -31,10 +30,10 @@ class Target(NamedTuple):
 
     @property
     def table(self):
-        return self.own.table(self.name)
+        return self.store.table(self.name)
 
     def load(self, file, **options):
-        return crescando.load_file(self.own, self.folder / file, self.name, **options)
+        return crescando.load_file(self.store, self.folder / file, self.name, **options)
 
 
 class Way(NamedTuple):
@@ -80,15 +79,15 @@ def _numpy(columns):
 
 
 def _bulk(to, value):
-    with to.own.begin_load(to.name, job=f"{to.table.schema.id}-{to.n}") as load:
-        with to.own.stage(load.ticket, 0, 0) as part:
+    with to.store.begin_load(to.name, job=f"{to.table.schema.id}-{to.n}") as load:
+        with to.store.stage(load.ticket, 0, 0) as part:
             part.write([(to.n, value)])
             receipt = part.finish()
         load.commit([receipt])
 
 
 def _transaction(to, value):
-    with to.own.begin() as transaction:
+    with to.store.begin() as transaction:
         transaction.table(to.name).insert([{"n": to.n, "v": value}]).result()
 
 
@@ -123,13 +122,12 @@ def _workbook(to, string):
     to.load("in.xlsx")
 
 
-def _sql(dialect, statement):
+def _sql(statement):
     def write(to, value):
-        session = getattr(to, dialect)
         if "{literal}" in statement:
-            session.sql(statement.format(table=to.name, n=to.n, literal=quoted(value)))
+            to.store.sql(statement.format(table=to.name, n=to.n, literal=quoted(value)))
         else:
-            session.sql(statement.format(table=to.name), (value, to.n))
+            to.store.sql(statement.format(table=to.name), (value, to.n))
 
     return write
 
@@ -151,18 +149,15 @@ WAYS = {
     "json lines": Way(_json_lines, _json_values, is_file=True),
     "parquet": Way(_parquet, _columnar, is_file=True),
     "workbook": Way(_workbook, _strings, is_file=True),
-    "literal": Way(_sql("own", "INSERT INTO {table} VALUES ({n}, {literal})"), _strings),
-    "parameter": Way(_sql("own", "INSERT INTO {table} (v, n) VALUES (?, ?)"), _both),
-    "query": Way(_sql("own", "INSERT INTO {table} SELECT {n}, {literal}"), _strings),
-    "postgres literal": Way(_sql("postgres", "INSERT INTO {table} VALUES ({n}, {literal})"), _strings),
-    "postgres parameter": Way(_sql("postgres", "INSERT INTO {table} (v, n) VALUES ($1, $2)"), _both),
+    "literal": Way(_sql("INSERT INTO {table} VALUES ({n}, {literal})"), _strings),
+    "parameter": Way(_sql("INSERT INTO {table} (v, n) VALUES (?, ?)"), _both),
+    "query": Way(_sql("INSERT INTO {table} SELECT {n}, {literal}"), _strings),
     "update": Way(
         lambda to, x: to.table.update(col("n") == to.n, {"v": x}).result(), _python, is_update=True
     ),
-    "sql update": Way(_sql("own", "UPDATE {table} SET v = ? WHERE n = ?"), _both, is_update=True),
+    "sql update": Way(_sql("UPDATE {table} SET v = ? WHERE n = ?"), _both, is_update=True),
     "upsert": Way(lambda to, x: to.table.upsert((to.n, x)).result(), _python, is_update=True),
-    "on conflict": Way(_sql("own", _ON_CONFLICT), _both, is_update=True),
-    "postgres update": Way(_sql("postgres", "UPDATE {table} SET v = $1 WHERE n = $2"), _both, is_update=True),
+    "on conflict": Way(_sql(_ON_CONFLICT), _both, is_update=True),
 }
 
 
@@ -173,8 +168,8 @@ def attempts(case):
 
 def wrong_values(target, case, cells):
     """Write each cell, and return those that fail or store anything but the value of `case`."""
-    target.postgres.sql("DROP TABLE IF EXISTS t")
-    target.postgres.sql(f"CREATE TABLE t (n int PRIMARY KEY, v {case.type})")
+    target.store.sql("DROP TABLE IF EXISTS t")
+    target.store.sql(f"CREATE TABLE t (n int PRIMARY KEY, v {case.type})")
     results = {}
     for n, (_, way, spelling) in enumerate(cells):
         if way.is_update:
@@ -192,9 +187,9 @@ def wrong_values(target, case, cells):
 
 def duplicated_keys(target, case, cells):
     """Return the cells that an existing key with the value of `case` does not stop."""
-    target.postgres.sql("DROP TABLE IF EXISTS t")
-    target.postgres.sql(f"CREATE TABLE t (n int, v {case.type} PRIMARY KEY)")
-    target.postgres.sql("INSERT INTO t VALUES (-1, $1)", case.strings[:1])
+    target.store.sql("DROP TABLE IF EXISTS t")
+    target.store.sql(f"CREATE TABLE t (n int, v {case.type} PRIMARY KEY)")
+    target.store.sql("INSERT INTO t VALUES (-1, $1)", case.strings[:1])
     for n, (_, way, spelling) in enumerate(cells):
         try:
             if not way.is_update:

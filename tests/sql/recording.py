@@ -1,6 +1,6 @@
 """Records the outcome of a seeded corpus of statements, and compares two recordings.
 
-    python -m tests.sql.recording record old.jsonl --dialect postgres
+    python -m tests.sql.recording record old.jsonl --interface server
     python -m tests.sql.recording record new.jsonl --replay old.jsonl
     python -m tests.sql.recording compare old.jsonl new.jsonl
 
@@ -48,7 +48,7 @@ _UNRECORDED = (
 POSTGRES_TESTS = ROOT / "plugins/postgres/tests"
 TIMEOUT_S = 60
 
-STEP = "dialect", "section", "action", "sql", "parameters"
+STEP = "interface", "section", "action", "sql", "parameters"
 """The keys of a line that identify its step. The others are the outcome."""
 
 _TOKEN = (
@@ -139,8 +139,7 @@ class _Recorder:
         fetch = noting(duckdb.DuckDBPyRelation.to_arrow_reader)
         stack.enter_context(patch.object(duckdb.DuckDBPyRelation, "to_arrow_reader", fetch))
         stack.enter_context(patch.object(Interpreter, "run", noting(Interpreter.run, "interpreter")))
-        is_served = self.dialect == "postgres"
-        self.store = stack.enter_context(crescando.open(timeout_s=TIMEOUT_S, atomic_statements=is_served))
+        self.store = stack.enter_context(crescando.open(timeout_s=TIMEOUT_S))
         self.store.sql("WITH started AS (SELECT 1) SELECT * FROM started")
         days = (dt.datetime.now(dt.UTC).date() + dt.timedelta(n) for n in (-1, 0, 1))
         self._now = re.compile(f"({'|'.join(map(str, days))})([ T][0-9:.+]+)?")
@@ -158,7 +157,7 @@ class _Recorder:
             outcome |= self._requests([*schemas.values(), *self.store.schemas().values()])
         if "rows" in outcome:
             outcome["rows"] = _stable_rows(sql, outcome["rows"])
-        step = dict(zip(STEP, (self.dialect, self.section, action, sql, parameters), strict=True))
+        step = dict(zip(STEP, (self.interface, self.section, action, sql, parameters), strict=True))
         outcome = json.loads(self._now.sub("<now>", json.dumps(outcome)))
         print(json.dumps(step | outcome), file=self._file)
         return "error" not in outcome
@@ -210,7 +209,7 @@ def _stable_rows(sql, rows):
 
 
 class _StoreRecorder(_Recorder):
-    dialect = "crescando"
+    interface = "store"
 
     def _outcome(self, result):
         outcome = {}
@@ -247,7 +246,7 @@ class _StoreRecorder(_Recorder):
 class _ServerRecorder(_Recorder):
     """Uses libpq's calls, so that values are recorded as the server sent them."""
 
-    dialect = "postgres"
+    interface = "server"
 
     def __init__(self, stack, file):
         import psycopg
@@ -298,7 +297,7 @@ class _ServerRecorder(_Recorder):
         return outcome | {"parameter types": [result.param_type(n) for n in range(result.nparams)]}
 
 
-RECORDERS = {each.dialect: each for each in (_StoreRecorder, _ServerRecorder)}
+RECORDERS = {each.interface: each for each in (_StoreRecorder, _ServerRecorder)}
 
 
 # The corpus.
@@ -367,7 +366,7 @@ def _run_variants(recorder, sql, number, restore):
     if (other := _with_other_literals(sql)) != sql:
         variants.append((other, []))
     if re.match(r"SELECT|WITH|INSERT|UPDATE|DELETE", sql):
-        is_served = recorder.dialect == "postgres"
+        is_served = recorder.interface == "server"
         text, parameters = _with_parameters(sql, is_typed=not is_served or number % 2)
         if parameters:
             variants.append((text, parameters))
@@ -471,7 +470,7 @@ def _statements_in(nodes, names):
 
 def _from_tests(recorder, size):
     """Run the SQL in each test on the tables of its file's fixtures. What it expects does not matter."""
-    is_served = recorder.dialect == "postgres"
+    is_served = recorder.interface == "server"
     topics = ("dialect", "ddl", "catalog", "session", "values", "formats", "scripts")
     paths = [POSTGRES_TESTS / f"test_postgres_{name}.py" for name in topics]
     if not is_served:
@@ -576,35 +575,35 @@ def _ddl(recorder, size):
             _run(recorder, make.statement(relations, number)[0])
         for name in recorder.store.views():
             recorder.step("run", f"SELECT * FROM {name}")
-        for sql in _CATALOG if recorder.dialect == "postgres" and seed % 2 == 0 else ():
+        for sql in _CATALOG if recorder.interface == "server" and seed % 2 == 0 else ():
             recorder.step("run", sql)
 
 
 SECTIONS = {
-    "crescando": (_generated, _joins, _expressions, _malformed, _from_tests, _ddl, _sqllogic),
-    "postgres": (_cases, _generated, _joins, _malformed, _from_tests, _ddl),
+    "store": (_generated, _joins, _expressions, _malformed, _from_tests, _ddl, _sqllogic),
+    "server": (_cases, _generated, _joins, _malformed, _from_tests, _ddl),
 }
 
 
-def record(path, dialects=tuple(RECORDERS), scale=1.0, sections=()):
+def record(path, interfaces=tuple(RECORDERS), scale=1.0, sections=()):
     with open(path, "w") as file:
-        for dialect in dialects:
+        for interface in interfaces:
             with ExitStack() as stack:
-                recorder = RECORDERS[dialect](stack, file)
-                for section in SECTIONS[dialect]:
+                recorder = RECORDERS[interface](stack, file)
+                for section in SECTIONS[interface]:
                     recorder.section = name = section.__name__[1:]
                     if not sections or name in sections:
                         started_s = time.process_time()
                         section(recorder, lambda n: max(1, round(n * scale)))
-                        print(f"{dialect}, {name}: {time.process_time() - started_s:.0f} CPU seconds")
+                        print(f"{interface}, {name}: {time.process_time() - started_s:.0f} CPU seconds")
 
 
 def replay(path, lines):
     with open(path, "w") as file:
-        for dialect in dict.fromkeys(line["dialect"] for line in lines):
+        for interface in dict.fromkeys(line["interface"] for line in lines):
             with ExitStack() as stack:
-                recorder = RECORDERS[dialect](stack, file)
-                for line in (each for each in lines if each["dialect"] == dialect):
+                recorder = RECORDERS[interface](stack, file)
+                for line in (each for each in lines if each["interface"] == interface):
                     recorder.section = line["section"]
                     recorder.step(line["action"], line["sql"], line["parameters"])
 
@@ -670,7 +669,7 @@ def report(groups, n_examples):
     for name, found in sorted(groups.items()):
         print(f"== {name}: {len(found)}")
         for line, old, new in sorted(found, key=lambda each: len(each[0]["sql"]))[:n_examples]:
-            print(f"[{line['dialect']}, {line['section']}, {line['action']}]", line["sql"][:600], end=" ")
+            print(f"[{line['interface']}, {line['section']}, {line['action']}]", line["sql"][:600], end=" ")
             print(line["parameters"] or "", "\n    old: {}\n    new: {}".format(*_excerpts(old, new)))
     print("; ".join(f"{name}: {len(found)}" for name, found in sorted(groups.items())) or "no differences")
 
@@ -680,7 +679,7 @@ def main(arguments=None):
     commands = parser.add_subparsers(dest="command", required=True)
     recording, comparing = commands.add_parser("record"), commands.add_parser("compare")
     recording.add_argument("file")
-    recording.add_argument("--dialect", choices=RECORDERS, help="default: both")
+    recording.add_argument("--interface", choices=RECORDERS, help="default: both")
     recording.add_argument("--scale", type=float, default=1.0, help="a factor for the size of the corpus")
     names = sorted({each.__name__[1:] for sections in SECTIONS.values() for each in sections})
     recording.add_argument("--section", action="append", choices=names, help="default: all")
@@ -695,11 +694,11 @@ def main(arguments=None):
         groups = {name: found for name, found in groups.items() if name in (options.only or groups)}
         report(groups, options.examples)
         return int(bool(groups))
-    dialects = [options.dialect] if options.dialect else list(RECORDERS)
+    interfaces = [options.interface] if options.interface else list(RECORDERS)
     if options.replay:
-        replay(options.file, [line for line in read(options.replay) if line["dialect"] in dialects])
+        replay(options.file, [line for line in read(options.replay) if line["interface"] in interfaces])
     else:
-        record(options.file, dialects, options.scale, options.section)
+        record(options.file, interfaces, options.scale, options.section)
     return 0
 
 

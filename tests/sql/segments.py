@@ -215,7 +215,7 @@ class Statement:
         if pick < 0.48:
             a, b, c = (random.choice(SMALL_INTEGERS) for _ in range(3))
             addend = self._parameter(lambda: random.randrange(9))
-            return f"t.{a} {random.choice('+-')} t.{b} {op} t.{c} + {addend}"
+            return f"t.{a}::bigint {random.choice('+-')} t.{b} {op} t.{c}::bigint + {addend}"
         if pick < 0.54:
             return f"t.{random.choice(EXACT)} {op} t.{random.choice(EXACT)}"
         if pick < 0.58:
@@ -239,7 +239,7 @@ class Statement:
         pick, column = self._random.random(), f"{table}.{name}"
         if pick < 0.1:
             return f"CASE WHEN t.flag THEN {column} END"
-        return f"{column} + t.i8" if pick < 0.25 and name in SMALL_INTEGERS else column
+        return f"{column}::bigint + t.i8" if pick < 0.25 and name in SMALL_INTEGERS else column
 
     def _aggregates(self, tables="t"):
         calls = ["count(*)"] * self._random.randrange(2)
@@ -250,7 +250,11 @@ class Statement:
             # Sums of the widest types would overflow.
             functions += ["avg("] * (name in (*EXACT, "f32", "f64"))
             functions += ["sum(", "sum("] * (name in (*SMALL_INTEGERS, "cents", "f32", "f64"))
-            calls.append(f"{self._random.choice(functions)}{self._term(name, self._random.choice(tables))})")
+            function, term = self._random.choice(functions), self._term(name, self._random.choice(tables))
+            # A sum of reals would be rounded to a real.
+            calls.append(
+                f"sum(({term})::float8)" if (function, name) == ("sum(", "f32") else f"{function}{term})"
+            )
         return ", ".join(calls)
 
     def _terms(self, n_max):
@@ -320,7 +324,7 @@ class Statement:
 
 
 def _is_same(found, expected):
-    if isinstance(found, float) and isinstance(expected, float):
+    if isinstance(found, float | Decimal) and isinstance(expected, float):
         # DuckDB rounds a sum after each row.
         return math.isclose(found, expected, rel_tol=1e-9, abs_tol=1e-7) or (
             found != found and expected != expected

@@ -1,8 +1,8 @@
 """Runs SQLite's public-domain sqllogictest corpus through ``store.sql``.
 
 ``python -m tests.sql.sqllogic [FILE ...]`` prints counts per file. The default is every ``*.test.gz`` in the
-directory ``CRESCANDO_SQLLOGIC``. Every returned result is compared. Only an error can be a difference of
-dialect, and only if `DIFFERENCES` lists it; any other error counts as wrong.
+directory ``CRESCANDO_SQLLOGIC``. Every returned result is compared. Only an error can be a difference
+from SQLite, and only if `DIFFERENCES` lists it; any other error counts as wrong.
 """
 
 import argparse
@@ -23,16 +23,19 @@ from tests.sql.sqllogic_format import Query, is_right, read_file
 DIFFERENCES = {
     "Division by zero": (r"/", r"division by zero"),
     "Ungrouped columns": (r"GROUP BY", r"must appear in (the )?GROUP BY"),
-    "Mixed types": (r"'|(sum|avg|total)\((DISTINCT )?y\)", r"TypeMismatchError.*(string|bytes)"),
-    "SQLite syntax": (
-        r" IN t\d|<<|SET x=3, x=",
-        r"SqlError|NotSupportedError|Unknown",
+    "Mixed types": (
+        r"'|(sum|avg|total)\((DISTINCT )?y\)",
+        r"invalid input syntax for type integer|\bbit\b|\(text\) does not exist",
     ),
+    "SQLite syntax": (r" IN t\d|SET x=3, x=", r"syntax error at or near \"t\d|multiple assignments"),
 }
 """Patterns for the statement and its error, under the names used in docs/reference/queries.md."""
 
 ACCEPTED = "SELECT group_concat(DISTINCT x,':') FROM t1"
 """SQLite rejects DISTINCT with a separator; we accept it, as PostgreSQL does."""
+
+WIDE_SHIFT = "1<<63"
+"""SQLite's integers have 64 bits. A write that needs them is skipped like a refused one."""
 
 AFTER_REFUSAL = "After a refused write"
 PIPELINED = 32
@@ -120,16 +123,20 @@ class _Runner:
                 self._wrong(query, f"{rows[:9]}, not {query.expected[:9]}")
 
     def statement(self, statement):
-        sql = statement.sql
+        sql = re.sub(r"VARCHAR\(\d+\)", "TEXT", statement.sql)  # SQLite ignores the length.
         self.collect(0)
         self.tally.statements += 1
+        written = re.findall(r"(?:INTO|UPDATE|DELETE FROM) (\w+)", sql)
+        if WIDE_SHIFT in sql:
+            self._diverged.update(written)
+            return
         try:
             for each in split_statements(sql):
                 self._store.sql(each)
         except CrescandoError as error:
             if not statement.is_error:
                 self._failed(statement, error)
-                self._diverged.update(re.findall(r"(?:INTO|UPDATE|DELETE FROM) (\w+)", sql))
+                self._diverged.update(written)
         else:
             if statement.is_error and sql != ACCEPTED:
                 self._wrong(statement, "accepted, but expected to fail")

@@ -8,7 +8,6 @@ from contextlib import closing
 import pytest
 
 import crescando
-from crescando.query.bind.translate import NAME_MAX
 from tests.scale import scaled
 
 
@@ -32,7 +31,11 @@ def both(store, monkeypatch):
                 rows, expected = sorted(rows, key=repr), sorted(expected, key=repr)
             assert rows == expected, text[:300]
             if isinstance(result, crescando.Answer):
-                assert result.names == tuple(each[0][:NAME_MAX] for each in cursor.description), text
+                # SQLite names a computed output by its SQL.
+                names = zip(result.names, (each[0] for each in cursor.description), strict=True)
+                assert all(
+                    own == other for own, other in names if other.isidentifier() and other != "NULL"
+                ), text
             else:
                 assert (result.affected,) == lite.execute("SELECT changes()").fetchone(), text[:300]
 
@@ -50,33 +53,40 @@ QUERIES = [
     ("SELECT * FROM t",),
     ("select ALL X.*, x.A, a a, a+ +1, NULL from T x /* c */ where X.id < 9; -- end",),
     ("SELECT a AS b, b AS a FROM t ORDER BY a DESC NULLS FIRST, t.a NULLS LAST, id",),
-    ("SELECT -a AS a FROM t ORDER BY a + 0, id LIMIT 7, 30",),
+    ("SELECT -a AS a FROM t ORDER BY a + 0 NULLS FIRST, id LIMIT 30 OFFSET 7",),
     ("SELECT a * 2 AS d FROM t WHERE d > 2 ORDER BY -d",),
-    ("SELECT id FROM t WHERE a > ? ORDER BY b * ?, 1 DESC LIMIT ? OFFSET ? + 1", (0, -1, 5, 2)),
-    ("SELECT id FROM t WHERE a IN (?2, ?1, 7) AND s IS NOT NULL AND a NOT IN ()", (0, 1)),
+    ("SELECT id FROM t WHERE a > ? ORDER BY b * ? NULLS FIRST, 1 DESC LIMIT ? OFFSET ? + 1", (0, -1, 5, 2)),
+    ("SELECT id FROM t WHERE a IN (?, ?, 7) AND s IS NOT NULL AND a NOT IN ()", (0, 1)),
     ("SELECT id FROM t WHERE (a, id) > (1, 40) OR (a, s) = (0, 'x')",),
-    ("SELECT s FROM t WHERE s LIKE ? ESCAPE ?", ("i%", "!")),
+    ("SELECT s FROM t WHERE s LIKE ? ESCAPE '!'", ("i%",)),
     ("SELECT count(*) FROM t",),
     ("SELECT count(s) FROM t WHERE a = :a OR id = :a", {"a": 2}),
     ("SELECT count(*) FROM t LIMIT 1 OFFSET 1",),
     ("SELECT count(*), sum(a) + 1, min(s), count(NULL), 5 FROM t WHERE id < 0",),
     ("SELECT upper(s), sum(a) + 1, 'c' FROM t WHERE id < 0 GROUP BY s",),
     ("SELECT count(DISTINCT s), max(DISTINCT a), avg(ALL b), count(*) FILTER (WHERE a > 0) FROM t",),
-    ("SELECT s, sum(a) * ? / count(*) AS r FROM t GROUP BY 1 HAVING count(*) > ? ORDER BY r, s", (9, 16)),
+    (
+        "SELECT s, sum(a) * ? / count(*) r FROM t GROUP BY 1 HAVING count(*) > ? ORDER BY r, s NULLS FIRST",
+        (9, 16),
+    ),
     ("SELECT a % 2 AS odd, count(*) n FROM t GROUP BY odd HAVING n > 1 ORDER BY max(id) LIMIT ?", (2,)),
     ("SELECT (t.a + 1) * 2, s || '!' FROM t GROUP BY A + 1, s, s HAVING s IN ('x', '')",),
     ("SELECT s, count(*) FROM t GROUP BY id",),
     ("SELECT 1 FROM t GROUP BY a",),
-    ("SELECT DISTINCT s, a, a, 4 FROM t ORDER BY 1 DESC, -a LIMIT 11 OFFSET 2",),
-    ("SELECT DISTINCT s, count(*) / 2 FROM t GROUP BY s, a ORDER BY 2, 1",),
+    ("SELECT DISTINCT s, a, a, 4 FROM t ORDER BY 1 DESC NULLS LAST, a NULLS FIRST LIMIT 11 OFFSET 2",),
+    ("SELECT DISTINCT s, count(*) / 2 FROM t GROUP BY s, a ORDER BY 2, 1 NULLS FIRST",),
     ("SELECT CASE WHEN a BETWEEN 0 AND 2 AND b > 0 THEN CAST(a AS VARCHAR(5)) END FROM t",),
-    ("SELECT 7 / 2, ? || 'b', x'00ff', NULL, 1.5", ("a",)),
+    ("SELECT 7 / 2, ? || 'b', NULL, 1.5", ("a",)),
     ("SELECT 1 WHERE 1 = 2",),
     ("SELECT count(*), sum(3), avg(2)",),
     ("SELECT count(*), max(3) WHERE 1 = 2",),
 ]
 
-UPSERT = "INSERT INTO t (a, id) VALUES (1, 1), (2, 300), (3, 1), (4, 300), (NULL, 2) ON CONFLICT"
+# Only a query may propose a key twice. SQLite needs the WHERE to parse the statement.
+UPSERT = (
+    "INSERT INTO t (a, id) SELECT * FROM (VALUES (1, 1), (2, 300), (3, 1), (4, 300), (NULL, 2)) v "
+    "WHERE true ON CONFLICT"
+)
 WRITES = [
     ("INSERT INTO t (s, id) VALUES (?, ?) RETURNING *", ("n", 100)),
     ("INSERT INTO t (s, ID) VALUES (:s, :id) RETURNING id + :id, 1, s AS z", {"s": "n", "id": 101}),
@@ -129,7 +139,10 @@ def test_conflict_update_of_more_rows_than_a_request_has_steps(both, key):
     both(f"CREATE TABLE u (k INT, s TEXT, n BIGINT, PRIMARY KEY ({key}))")
     both("INSERT INTO u SELECT id, '0', a FROM t")
     rows = ", ".join(f"({n % 401}, '{n % 2}', {n % 7 or 'NULL'})" for n in range(1_030))
-    both(f"INSERT INTO u VALUES {rows} ON CONFLICT ({key}) DO UPDATE SET n = 2 * n + excluded.n WHERE n <> 2")
+    both(
+        f"INSERT INTO u SELECT * FROM (VALUES {rows}) v WHERE true "
+        f"ON CONFLICT ({key}) DO UPDATE SET n = 2 * n + excluded.n WHERE n <> 2"
+    )
     both("SELECT * FROM u")
 
 
@@ -149,9 +162,9 @@ def test_random_queries(both):
             key = term(leaves)
             leaves = [key, "count(*)", *(f"{name}({term(leaves)})" for name in ("sum", "min", "count"))]
             grouping = f"GROUP BY {key} HAVING {term(leaves)} <> 1"
-        order = rng.choice(["", "DESC", "NULLS LAST", "DESC NULLS FIRST"])
+        order = rng.choice(["NULLS FIRST", "DESC NULLS LAST", "NULLS LAST", "DESC NULLS FIRST"])
         both(
             f"SELECT {rng.choice(['', 'DISTINCT'])} {term(leaves)} AS x, {term(leaves)} FROM t WHERE {where} "
-            f"{grouping} ORDER BY x {order}, 2 LIMIT ? OFFSET ?",
+            f"{grouping} ORDER BY x {order}, 2 NULLS FIRST LIMIT ? OFFSET ?",
             (rng.randrange(99), rng.randrange(3)),
         )

@@ -22,7 +22,7 @@ def in_statement(predicate):
 @pytest.fixture
 def store():
     with crescando.open() as store:
-        store.sql("CREATE TABLE t (a INT PRIMARY KEY, b INT, data BLOB, at TIMESTAMP)")
+        store.sql("CREATE TABLE t (a INT PRIMARY KEY, b INT, data BLOB, at TIMESTAMPTZ)")
         store.sql("INSERT INTO t (a, b, data) VALUES (1, 1, x'00ff'), (2, 1, NULL), (3, 2, x'01')")
         yield store
 

@@ -106,7 +106,6 @@ def test_a_planted_bug_is_found(monkeypatch):
     assert foreign_errors(parse, SqlError, mutants(1, 200))
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 @pytest.mark.parametrize(
     ("statement", "sqlstate"),
     [
@@ -117,7 +116,7 @@ def test_a_planted_bug_is_found(monkeypatch):
     ],
     ids=["parentheses", "prefixes", "chain", "endless"],
 )
-def test_what_cannot_be_evaluated_is_refused(dialect, statement, sqlstate):
-    with crescando.open(dialect=dialect, timeout_s=20) as store, pytest.raises(StatementError) as caught:
+def test_what_cannot_be_evaluated_is_refused(statement, sqlstate):
+    with crescando.open(timeout_s=20) as store, pytest.raises(StatementError) as caught:
         store.sql(statement)
     assert caught.value.sqlstate == sqlstate

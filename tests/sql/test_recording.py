@@ -13,7 +13,7 @@ from tests.sql import recording
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory):
     path = tmp_path_factory.mktemp("recording") / "old.jsonl"
-    recording.record(path, ["crescando"], scale=0.02, sections=["generated", "joins", "malformed"])
+    recording.record(path, ["store"], scale=0.02, sections=["generated", "joins", "malformed"])
     return path
 
 

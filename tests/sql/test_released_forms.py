@@ -10,7 +10,7 @@ from crescando.errors import ConstraintError, ReadFailedError
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         opened.sql("CREATE TABLE t (w numeric(18,4) PRIMARY KEY, i int)")
         opened.sql("INSERT INTO t VALUES (7, 1)")
         yield opened

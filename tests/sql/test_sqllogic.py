@@ -13,7 +13,7 @@ from tests.sql.sqllogic_format import Query, Statement, hashed, is_right, read_f
 
 pytestmark = pytest.mark.differential
 
-NOT_RUN = {"evidence-in1": 76, "evidence-slt_lang_aggfunc": 10, "evidence-slt_lang_update": 6}
+NOT_RUN = {"evidence-in1": 78, "evidence-slt_lang_aggfunc": 10, "evidence-slt_lang_update": 6}
 """These small files test SQLite's own extensions."""
 
 SETUP = [

@@ -40,7 +40,8 @@ FAILURES = {
     "SELECT (SELECT k FROM {t} b WHERE b.k >= a.k) FROM {t} a": "21000",
     "SELECT sum(rank() OVER ()) FROM {t}": "42803",
     "SELECT k FROM other WHERE day = {s}": "22007",
-    "SELECT k FROM other WHERE k = {s}": "42804",
+    "SELECT k FROM other WHERE k = {s}": "22P02",
+    "SELECT k FROM other WHERE k = CAST({s} AS text)": "42883",
     "INSERT INTO {t} VALUES (1, 1, {s})": "23505",
     "INSERT INTO {t} VALUES (3, NULL, {s})": "23502",
     "INSERT INTO {t} (k) VALUES (3)": "23502",
@@ -146,7 +147,7 @@ def test_the_error_of_a_view_keeps_its_code(store):
     [
         ("INSERT INTO t VALUES (1, 1)", dbapi.IntegrityError, "23505"),
         ("INSERT INTO t VALUES (2, NULL)", dbapi.IntegrityError, "23502"),
-        ("INSERT INTO t VALUES (2, '\" is NOT NULL')", dbapi.DataError, "42804"),
+        ("INSERT INTO t VALUES (2, '\" is NOT NULL')", dbapi.DataError, "22P02"),
         ("SELECT 1 / (n - 1) FROM t", dbapi.DataError, "22012"),
         ("CREATE TABLE t (k int)", dbapi.ProgrammingError, "42P07"),
         ("SELECT * FROM missing", dbapi.ProgrammingError, "42P01"),

@@ -209,10 +209,9 @@ def test_definitions_survive_restarts_backups_and_rendering(store, tmp_path):
         )
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_set_constraints(store, dialect):
+def test_set_constraints(store):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, up INT CONSTRAINT link REFERENCES t DEFERRABLE)")
-    with store.session("other", dialect=dialect) as session, session.begin() as tx:
+    with store.session("other") as session, session.begin() as tx:
         tx.sql_nowait("SET CONSTRAINTS Link DEFERRED")
         tx.sql("INSERT INTO t VALUES (1, 2)")
         with pytest.raises(errors.ConstraintError, match="link"):

@@ -38,41 +38,41 @@ def test_every_clause_survives_a_round_trip(store):
     run(
         store,
         """CREATE TABLE public.[order lines] (
-            id bigint GENERATED ALWAYS AS IDENTITY (START WITH 10 INCREMENT BY -2 NO CYCLE CACHE 1),
+            id bigint GENERATED ALWAYS AS IDENTITY (START WITH -10 INCREMENT BY -2 NO CYCLE CACHE 1),
             `key` character varying(20) DEFAULT 'a;b'::character varying NOT NULL CONSTRAINT k UNIQUE,
-            n int(11) unsigned DEFAULT -1 CHECK (N <> 0 /* no zero */) NOT ENFORCED,
+            n int unsigned DEFAULT -1 CHECK (N <> 0 /* no zero */) NOT ENFORCED,
             t_id int REFERENCES T (ID) MATCH SIMPLE ON UPDATE CASCADE ON DELETE SET NULL
                 DEFERRABLE INITIALLY DEFERRED,
             u uuid DEFAULT NULL::uuid,
-            CONSTRAINT "the key" PRIMARY KEY (id DESC),
-            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[])) OR (key !~~ 'x%'))) NOT VALID,
-            KEY by_n (n)
+            CONSTRAINT "the key" PRIMARY KEY (id),
+            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[])) OR (key !~~ 'x%'))) NOT VALID
         ) WITH (fillfactor = 100) ENGINE=InnoDB DEFAULT CHARSET=utf8;
+        CREATE INDEX by_n ON "order lines" (n);
         CREATE UNIQUE INDEX ON ONLY "order lines" USING btree (u, n DESC) NOT ENFORCED;
         CREATE INDEX CONCURRENTLY i ON "order lines" (lower(KEY), N desc) INCLUDE (u) WHERE t_id > 0""",
     )
     first = schema(store, "order lines")
     assert [(each.declared, each.default) for each in first.columns[1:]] == [
-        ("varchar(20)", "'a;b'::character varying"),
-        ("integer unsigned", "-1"),
+        ("varchar(20)", "'a;b'"),
+        ("", "-1"),
         ("", ""),
         ("uuid", ""),
     ]
-    assert (first.columns[0].identity, first.key_name) == (Identity(10, -2, True), "the key")
+    assert (first.columns[0].identity, first.key_name) == (Identity(-10, -2, True), "the key")
     assert first.constraints == (
         Unique("key", "k"),
         Check('"n" <> 0', "order lines_n_check", False),
         ForeignKey("t_id", "t", "id", "set null", "cascade", "order lines_t_id_fkey", is_deferred=True),
         Check(
-            """(("key")::text IN ('a;b'::text, 'c')) OR ("key" NOT LIKE 'x%')""",
+            "\"key\" IN ('a;b', 'c') OR \"key\" NOT LIKE 'x%'",
             "order lines_key_check",
             is_valid=False,
         ),
-        Unique(("u", "n"), "order lines_u_n_idx", False, True),
+        Unique(("u", "n"), "order lines_u_n_idx", False, True, elements=('"u"', '"n" DESC')),
     )
     assert first.indexes == (
         Index("by_n", ('"n"',)),
-        Index("i", ('lower("key")', '"n" DESC'), '"t_id" > 0'),
+        Index("i", ('(lower("key"))', '"n" DESC'), '"t_id" > 0', included=("u",)),
     )
     run(store, f'DROP TABLE "order lines"; {create_table_statement(first)}')
     second = schema(store, "order lines")
@@ -87,7 +87,6 @@ def test_every_clause_survives_a_round_trip(store):
         "id INTEGER PRIMARY KEY AUTOINCREMENT",
         "id INTEGER, PRIMARY KEY (id AUTOINCREMENT)",
         "id INT NOT NULL AUTO_INCREMENT",
-        "id integer DEFAULT nextval('public.u_id_seq'::regclass) NOT NULL",
     ],
 )
 def test_spellings_of_identity(store, column):
@@ -102,7 +101,7 @@ def test_serial_is_recorded_as_declared(store):
 
 def test_spellings_of_the_current_time(store):
     store.sql(
-        "CREATE TABLE u (k INT, a date DEFAULT ('now'::text)::date, b DATETIME DEFAULT (DATETIME('now')), "
+        "CREATE TABLE u (k INT, a date DEFAULT ('now'::text)::date, b DATETIME DEFAULT LOCALTIMESTAMP, "
         "c timestamptz DEFAULT timezone('utc'::text, now()), d TIMESTAMP DEFAULT CURRENT_TIMESTAMP(6))"
     )
     assert store.sql("INSERT INTO u (k) VALUES (1) RETURNING a = d::date, b <= d, c = d").rows() == [
@@ -115,11 +114,9 @@ def test_a_forward_reference_ignores_case(store):
     assert [each.key.references for each in schema(store, "parent").referenced_by] == [("id",)]
 
 
-def test_a_new_foreign_key_cannot_discard_uncommitted_rows(store):
+def test_a_new_foreign_key_sees_uncommitted_rows(store):
     run(store, "BEGIN; INSERT INTO t (id) VALUES (3)")
-    with pytest.raises(errors.StatementError, match="commit or roll back first"):
-        store.sql("CREATE TABLE u (k INT REFERENCES t)")
-    store.sql("COMMIT")
+    run(store, "CREATE TABLE u (k INT REFERENCES t); INSERT INTO u VALUES (3); COMMIT")
     assert store.sql("SELECT count(*) FROM t").rows() == [(3,)]
 
 
@@ -142,7 +139,7 @@ def test_using_and_cascade(store):
         ALTER TABLE t ADD CHECK (A ~ '^[a-z]+$') NOT ENFORCED""",
     )
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == [(1, "x"), (2, "none")]
-    assert schema(store).constraints[0].expression == "\"a\" ~ '^[a-z]+$'"
+    assert schema(store).constraints[0].expression == "regexp_like(\"a\", '^[a-z]+$')"
 
 
 def test_constraints_are_added_changed_and_dropped(store):
@@ -204,38 +201,34 @@ def test_views_truncate_and_cascade(store):
 
 
 REFUSED = {
-    "CREATE TRIGGER stamp AFTER UPDATE ON t BEGIN UPDATE t SET a = 1; END": "CREATE TRIGGER 'stamp'",
-    "CREATE OR REPLACE FUNCTION public.f(a text[]) RETURNS int AS $$ x := 1; $$": "CREATE FUNCTION 'f'",
-    "CREATE DEFINER=`a`@`b` PROCEDURE p() BEGIN SET @a = 1; END": "CREATE PROCEDURE 'p'",
-    "CREATE TYPE mood AS ENUM ('sad')": "CREATE TYPE 'mood'",
-    "DROP DOMAIN IF EXISTS year": "DROP DOMAIN 'year'",
-    "CREATE MATERIALIZED VIEW m AS SELECT 1": "CREATE MATERIALIZED VIEW 'm'",
-    "CREATE UNIQUE INDEX i ON t (s COLLATE nocase)": "COLLATE nocase",
-    "CREATE INDEX i ON t (b)": "'b'",
-    "CREATE TABLE other.u (a INT)": "schema name 'other'",
+    "CREATE TRIGGER stamp AFTER UPDATE ON t BEGIN UPDATE t SET a = 1; END": "CREATE TRIGGER is not",
+    "CREATE OR REPLACE FUNCTION public.f(a text[]) RETURNS int AS $$ x := 1; $$": "FUNCTION is not",
+    "CREATE MATERIALIZED VIEW m AS SELECT 1": "MATERIALIZED VIEW is not",
+    "CREATE UNIQUE INDEX i ON t (s COLLATE nocase)": 'collation "nocase"',
+    "CREATE INDEX i ON t (b)": 'column "b"',
+    "CREATE TABLE other.u (a INT)": 'schema "other"',
     "CREATE TABLE u (a INT) INHERITS (t)": "INHERITS",
-    "CREATE TABLE u (a INT, b INT GENERATED ALWAYS AS (a) VIRTUAL)": "generated column",
+    "CREATE TABLE u (a INT, b INT GENERATED ALWAYS AS (a) VIRTUAL)": "VIRTUAL",
     "CREATE TABLE u (a INT PRIMARY KEY INITIALLY DEFERRED)": "INITIALLY DEFERRED on a primary",
-    "CREATE TABLE u (a INT UNIQUE ON CONFLICT REPLACE)": "ON CONFLICT",
+    "CREATE TABLE u (a INT UNIQUE ON CONFLICT REPLACE)": 'at or near "ON"',
     "CREATE TABLE u (a INT REFERENCES t MATCH PARTIAL)": "MATCH PARTIAL",
-    "CREATE TABLE u (a INT DEFAULT 'x')": "default",
+    "CREATE TABLE u (a INT DEFAULT 'x')": "invalid input syntax for type integer",
     "CREATE TABLE u (a INT DEFAULT ?)": "parameter",
     "CREATE TABLE u (a SERIAL DEFAULT 1)": "only one default",
     "CREATE TABLE u (a TEXT AUTO_INCREMENT)": "integer type",
-    "CREATE TABLE u (a INT CHECK (b > 0))": "'b'",
+    "CREATE TABLE u (a INT CHECK (b > 0))": 'column "b"',
     "CREATE TABLE u (a INT PRIMARY KEY, PRIMARY KEY (a))": "already has a primary key",
-    "CREATE TABLE u (a INT); DROP TABLE t": "only one statement",
-    "COMMENT ON TABLE t IS ''; DROP TABLE t": "only one statement",
+    "CREATE TABLE u (a INT); DROP TABLE t": "multiple commands",
+    "COMMENT ON TABLE t IS ''; DROP TABLE t": "multiple commands",
     "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES u": "does not exist",
     "ALTER TABLE t ALTER id DROP NOT NULL": "part of a key",
     "ALTER TABLE t DROP CONSTRAINT c": "it has 't_pkey'",
     "DROP INDEX t_pkey": "belongs to a constraint",
     "SET standard_conforming_strings = off": "always on",
-    "SET TIME ZONE 'Asia/Tokyo'": "always utc",
     "PRAGMA foreign_keys = OFF": "crescando sql",
     "PRAGMA table_info(t)": "PRAGMA table_info",
-    "SELECT s[1] FROM t": "subscripts",
-    r"SELECT E'\xff'": "valid Unicode",
+    "SELECT s[1] FROM t": "cannot subscript",
+    r"SELECT E'\xff'": "invalid byte sequence",
 }
 
 
@@ -247,14 +240,13 @@ def test_refused_and_ignored_statements_change_nothing(store):
     run(
         store,
         """SET client_encoding = 'UTF8'; SET search_path = public, pg_catalog; PRAGMA journal_mode=WAL;
-        COMMENT ON COLUMN t.a IS 'b'; ALTER TABLE t OWNER TO a; ALTER FUNCTION f(a, b) OWNER TO a;
-        VACUUM ANALYZE t""",
+        ALTER TABLE t OWNER TO crescando; VACUUM ANALYZE t""",
     )
     assert (store.tables(), schema(store)) == (("t",), before)
 
 
 def test_quoted_names_and_strings(store):
-    text = r"""SELECT main.t.[id], N'a''b ', E'\'\n\x41\u00e9', $q$'$$$q$ AS `a``b` FROM "public".`t`"""
+    text = r"""SELECT public.t.[id], N'a''b ', E'\'\n\x41\u00e9', $q$'$$$q$ AS `a``b` FROM "public".`t`"""
     assert store.sql(f"{text} WHERE [id] = 1").rows() == [(1, "a'b", "'\nAé", "'$$")]
     assert store.sql("SELECT main.id FROM t main WHERE main.a = 0").rows() == [(2,)]
     for number in (1, 2, 3):  # From the second statement on, literals are lifted into parameters.
@@ -274,8 +266,7 @@ def test_bodies_stay_in_one_statement():
     assert split_statements(";\n".join(statements)) == statements
 
 
-def test_a_unique_index_outlasts_its_included_columns(store):
+def test_a_unique_index_is_dropped_with_an_included_column(store):
     run(store, "CREATE TABLE u (a INT, b INT); CREATE UNIQUE INDEX i ON u (a) INCLUDE (b)")
     store.sql("ALTER TABLE u DROP b")
-    with pytest.raises(errors.ConstraintError):
-        store.sql("INSERT INTO u VALUES (1), (1)")
+    assert store.sql("INSERT INTO u VALUES (1), (1)").affected == 2

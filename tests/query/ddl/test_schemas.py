@@ -10,7 +10,7 @@ import sqlalchemy as sa
 import crescando
 from crescando.catalog.names import PUBLIC
 from crescando.cli.main import main
-from crescando.errors import CrescandoError, NotSupportedError, PostgresError
+from crescando.errors import CrescandoError, PostgresError
 from tests.scale import full_only
 
 SALES = """CREATE SCHEMA sales; CREATE SCHEMA empty; CREATE TYPE sales.state AS ENUM ('open');
@@ -19,25 +19,25 @@ CREATE TABLE sales.orders (id serial PRIMARY KEY, other int REFERENCES orders, s
 INSERT INTO sales.orders (other) VALUES (7); CREATE VIEW sales.ids AS SELECT id FROM sales.orders"""
 
 
-def postgres(session, script):
+def run(session, script):
     return [session.sql(each) for each in script.split(";")][-1]
 
 
 @pytest.fixture
 def store():
-    with crescando.open(dialect="postgres") as opened:
-        postgres(opened, SALES)
+    with crescando.open() as opened:
+        run(opened, SALES)
         yield opened
 
 
 def test_like_copies_the_comments_of_indexes():
-    with crescando.open() as store, store.subsession(dialect="postgres") as own:
-        own.sql("CREATE TABLE a (x int, y int)")
+    with crescando.open() as store:
+        store.sql("CREATE TABLE a (x int, y int)")
         for name, kind in (("x", "UNIQUE"), ("y", "")):
-            own.sql(f"CREATE {kind} INDEX {name} ON a ({name})")
-            own.sql(f"COMMENT ON INDEX {name} IS '{name}'")
-        own.sql("CREATE TABLE b (LIKE a INCLUDING ALL)")
-        own.sql("CREATE TABLE c (LIKE a INCLUDING COMMENTS)")
+            store.sql(f"CREATE {kind} INDEX {name} ON a ({name})")
+            store.sql(f"COMMENT ON INDEX {name} IS '{name}'")
+        store.sql("CREATE TABLE b (LIKE a INCLUDING ALL)")
+        store.sql("CREATE TABLE c (LIKE a INCLUDING COMMENTS)")
         assert set(store.schemas()["b"].comments) == {("index", "b_x_idx", "x"), ("index", "b_y_idx", "y")}
         assert not store.schemas()["c"].comments
 
@@ -51,11 +51,10 @@ def test_the_table_api_and_feeds(store):
         table.insert({"id": 5}).result()
         assert len(feed.poll(20).upserts) == 1
     store.rename_table("sales.orders", "empty.moved")
-    assert postgres(store, "SELECT count(*) FROM empty.moved JOIN sales.ids USING (id)").rows() == [(2,)]
+    assert run(store, "SELECT count(*) FROM empty.moved JOIN sales.ids USING (id)").rows() == [(2,)]
 
 
-def test_the_default_dialect(store):
-    native = store.subsession(dialect="crescando")
+def test_qualified_names_in_every_statement(store):
     for each in (
         "CREATE TABLE SALES.lines (id INT PRIMARY KEY REFERENCES sales.orders, n INT)",
         "INSERT INTO sales.lines SELECT orders.id, 1 FROM sales.orders",
@@ -64,38 +63,36 @@ def test_the_default_dialect(store):
         "DELETE FROM sales.lines WHERE NOT EXISTS (SELECT 1 FROM sales.orders WHERE orders.id = lines.id)",
         "SELECT lines.n FROM sales.lines JOIN sales.ids ON ids.id = lines.id",
         "CREATE VIEW sales.v AS SELECT lines.n FROM sales.lines",
-        "CREATE INDEX sales.i ON sales.lines (n)",
+        "CREATE INDEX i ON sales.lines (n)",
         "ALTER TABLE sales.lines RENAME TO items",
         "DROP INDEX sales.i",
     ):
-        native.sql(each)
-    native.sql("ALTER SCHEMA Sales RENAME TO s")
-    assert native.sql("SELECT v.n FROM s.v").rows() == [(9,)]
-    listed = native.sql(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = 's' ORDER BY 1"
-    )
+        store.sql(each)
+    store.sql("ALTER SCHEMA Sales RENAME TO s")
+    assert store.sql("SELECT v.n FROM s.v").rows() == [(9,)]
+    listed = store.sql("SELECT table_name FROM information_schema.tables WHERE table_schema = 's' ORDER BY 1")
     assert listed.rows() == [("ids",), ("items",), ("orders",), ("v",)]
-    with pytest.raises(NotSupportedError, match="schema name 'sales'"):
-        native.sql("CREATE TABLE sales.t (a INT)")
+    with pytest.raises(PostgresError, match='schema "sales" does not exist'):
+        store.sql("CREATE TABLE sales.t (a INT)")
 
 
 def test_a_name_with_a_dot_stays_in_the_default_schema(store):
     store.sql('CREATE TABLE "a.b" (n INT)')
     with pytest.raises(PostgresError, match="begins with"):
-        postgres(store, "CREATE SCHEMA a")
-    assert postgres(store, 'SELECT "a.b".n FROM public."a.b"').rows() == []
+        run(store, "CREATE SCHEMA a")
+    assert run(store, 'SELECT "a.b".n FROM public."a.b"').rows() == []
     assert store.schemas()["a.b"].namespace == PUBLIC
 
 
 @pytest.mark.parametrize("is_client", [False, True])
 def test_a_session_has_its_own_path_and_temporary_tables(store, is_client):
     with store.session("other") if is_client else store.subsession() as own:
-        assert postgres(own, "SET search_path = sales; SELECT id FROM orders").rows() == [(1,)]
-        assert postgres(own, "BEGIN; SET LOCAL search_path = public; TABLE orders").rows() == [(7,)]
-        assert postgres(own, "COMMIT; SELECT id FROM orders").rows() == [(1,)]
+        assert run(own, "SET search_path = sales; SELECT id FROM orders").rows() == [(1,)]
+        assert run(own, "BEGIN; SET LOCAL search_path = public; TABLE orders").rows() == [(7,)]
+        assert run(own, "COMMIT; SELECT id FROM orders").rows() == [(1,)]
         own.sql_nowait("CREATE TEMP TABLE orders AS SELECT 3 AS id")
         assert own.sql_nowait("TABLE orders").result().rows() == [(3,)]
-        assert (len(store.tables()), postgres(store, "TABLE orders").rows()) == (2, [(7,)])
+        assert (len(store.tables()), run(store, "TABLE orders").rows()) == (2, [(7,)])
     end_s = time.monotonic() + 20
     while any(each.temporary_of for each in store.schemas_nowait().result().values()):
         assert time.monotonic() < end_s
@@ -106,7 +103,7 @@ def test_no_object_outlives_its_schema(store):
     def repeat(session, script):
         for n in range(15):
             with suppress(CrescandoError):
-                postgres(session, script.format(n))
+                run(session, script.format(n))
 
     scripts = (
         "CREATE SCHEMA r; DROP SCHEMA r CASCADE",
@@ -120,21 +117,21 @@ def test_no_object_outlives_its_schema(store):
 
 @full_only
 def test_a_backup_and_a_move(store, tmp_path):
-    postgres(store, "CREATE TEMP TABLE scratch AS SELECT 1 AS a")
+    run(store, "CREATE TEMP TABLE scratch AS SELECT 1 AS a")
     assert crescando.backup(store, tmp_path / "backup").rows == {"orders": 1, "sales.orders": 1}
-    with crescando.open(storages=2, supers=1, dialect="postgres") as restored:
+    with crescando.open(storages=2, supers=1) as restored:
         crescando.restore(restored, tmp_path / "backup")
-        postgres(restored, "CREATE TEMP TABLE scratch AS SELECT generate_series(1, 50) AS a")
+        run(restored, "CREATE TEMP TABLE scratch AS SELECT generate_series(1, 50) AS a")
         restored.cluster.start_storage()
         restored.cluster.expand().result(120)
-        postgres(restored, "INSERT INTO sales.orders (s) SELECT 'open' FROM scratch; DROP SCHEMA empty")
-        assert postgres(restored, "SELECT count(*) FROM sales.ids").rows() == [(51,)]
+        run(restored, "INSERT INTO sales.orders (s) SELECT 'open' FROM scratch; DROP SCHEMA empty")
+        assert run(restored, "SELECT count(*) FROM sales.ids").rows() == [(51,)]
 
 
 def test_commands_and_reflection(tmp_path, capsys):
     path, file = str(tmp_path / "db"), str(tmp_path / "orders.csv")
-    with crescando.open(path, dialect="postgres") as store:
-        postgres(store, SALES)
+    with crescando.open(path) as store:
+        run(store, SALES)
     assert main(["export", file, "--db", path, "--table", "sales.orders"]) == 0
     assert main(["load", file, "--db", path, "--table", "empty.loaded"]) == 0
     (script := tmp_path / "copy.sql").write_text("COPY empty.loaded (id) FROM stdin;\n41\n\\.\n")

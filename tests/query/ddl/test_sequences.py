@@ -23,7 +23,7 @@ TABLES = """CREATE SEQUENCE s START 10;
 
 
 def run(session, script):
-    with session.subsession(dialect="postgres") as own:
+    with session.subsession() as own:
         result = [own.sql(each) for each in script.split(";")][-1]
     return result.rows() if "SELECT" in script or "RETURNING" in script else None
 
@@ -175,7 +175,7 @@ USERS = [
 @pytest.mark.parametrize("change", ["DROP SEQUENCE q", "ALTER SEQUENCE q RENAME TO r"])
 def test_a_commit_needs_the_sequences_of_its_definitions(store, user, change):
     run(store, "CREATE SEQUENCE q")
-    with store.subsession(dialect="postgres") as own:
+    with store.subsession() as own:
         own.sql("BEGIN")
         own.sql(user)
         run(store, change)
@@ -188,7 +188,7 @@ def test_a_commit_needs_the_sequences_of_its_definitions(store, user, change):
 
 @pytest.mark.parametrize("user", USERS[:2])  # The view would become temporary.
 def test_a_permanent_object_cannot_use_a_temporary_sequence(store, user):
-    with store.subsession(dialect="postgres") as own:
+    with store.subsession() as own:
         own.sql("CREATE TEMP SEQUENCE q")
         own.sql("CREATE TEMP TABLE e (x int DEFAULT nextval('q'))")
         own.sql("ALTER TABLE e ALTER x TYPE bigint")
@@ -205,7 +205,7 @@ def test_a_permanent_object_cannot_use_a_temporary_sequence(store, user):
     ],
 )
 def test_a_commit_fails_after_conflicting_ddl(store, first, second, sqlstate):
-    with store.subsession(dialect="postgres") as own:
+    with store.subsession() as own:
         own.sql("BEGIN")
         own.sql(first)
         run(store, second)

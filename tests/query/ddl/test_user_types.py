@@ -1,4 +1,4 @@
-"""Enums and domains in the catalog, and their enforcement outside PostgreSQL's dialect."""
+"""Enums and domains in the catalog, and their enforcement in every kind of write."""
 
 from functools import partial
 from uuid import uuid4
@@ -23,8 +23,7 @@ SCHEMA = (
 
 
 def sql(store, *statements):
-    with store.subsession(dialect="postgres") as session:
-        return [session.sql(each) for each in statements][-1]
+    return [store.sql(each) for each in statements][-1]
 
 
 def sqlstate(action):
@@ -56,8 +55,10 @@ def test_every_kind_of_write_checks_the_labels(store):
         lambda x: t.update(col("id") == 3, {"m": x}).result(),
         lambda x: store.sql("INSERT INTO t (id, m) VALUES (8, ?)", [x]),
         lambda x: store.sql("INSERT INTO t (id, m) SELECT 9, ?", [x]),
-        lambda x: store.sql("INSERT INTO t (id) VALUES (3) ON CONFLICT (id) DO UPDATE SET m = lower(?)", [x]),
-        lambda x: store.sql("UPDATE t SET m = u.x FROM (SELECT 3 AS id, ? AS x) u WHERE u.id = t.id", [x]),
+        lambda x: store.sql("INSERT INTO t (id) VALUES (3) ON CONFLICT (id) DO UPDATE SET m = ?", [x]),
+        lambda x: store.sql(
+            "UPDATE t SET m = u.x FROM (SELECT 3 AS id, ?::mood AS x) u WHERE u.id = t.id", [x]
+        ),
         lambda x: store.sql_many("UPDATE t SET m = ? WHERE id = ?", [("ok", 3), (x, 4)]),
         lambda x: t.insert([(6, None, None, [x, None])]).result(),
         lambda x: store.sql("UPDATE t SET ms = ? WHERE id = 3", [[x]]),
