@@ -92,6 +92,7 @@ from crescando.sql.column_input import ColumnInput, input_of, precision_of
 from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
+    INTEGER_RANGE,
     AssumedUtc,
     Constant,
     Numeral,
@@ -482,7 +483,7 @@ class Binder:
             convert = partial(all_spellings, rules)
             listed = listed if type(listed) is StoredList else convert(listed)
         with self._decimal_context(expression):
-            bound = self._bind(expression.term)
+            bound = _without_widening(self._bind(expression.term))
         try:
             if isinstance(bound, _Untyped):
                 # A NULL takes its type from the list.
@@ -653,7 +654,7 @@ class Binder:
         return _apply(op, _apply("numeric_compare", *sides), self._typed(Literal(0), None))
 
     def _compared(self, expression: Expr) -> Term | _Untyped:
-        first, bound = len(self.slots), self._bind(expression)
+        first, bound = len(self.slots), _without_widening(self._bind(expression))
         # A draw shares its slots with its other occurrences.
         return bound if isinstance(bound, _Untyped) or self._draws else folded(bound, self.slots, first)
 
@@ -957,6 +958,16 @@ def _cast(term: Term, target: DataType) -> Term:
 
 def _converted(term: Term, target: DataType) -> Term:
     return term if term.type is target else _cast(term, target)
+
+
+def _without_widening(bound: Term | _Untyped) -> Term | _Untyped:
+    """Drop casts to a wider integer, which change no comparison but would hide a key or an index."""
+    while isinstance(bound, Apply) and bound.op == "cast" and bound.type.is_integer:
+        source = bound.args[0]
+        if not source.type.is_integer or INTEGER_RANGE[source.type][1] > INTEGER_RANGE[bound.type][1]:
+            break
+        bound = source
+    return bound
 
 
 def _is_implicit(source: DataType, target: DataType) -> bool:
