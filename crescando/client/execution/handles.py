@@ -85,8 +85,12 @@ class _Handle[T]:
         self._dispatcher.check_process()
         refuse_reentry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        self._dispatcher.backend.flush()
+        self._flush()
         return wait(self._steps(), seconds, what=self._name(), flush=self._dispatcher.backend.flush)
+
+    def _flush(self) -> None:
+        """Send the work that is still being batched, since a caller is about to block."""
+        self._dispatcher.backend.flush()
 
     def _block_on(self, operation: SentOperation, timeout_s: float | None) -> float:
         """Wait for the first attempt of an operation, and return the time left for a second one."""

@@ -83,6 +83,9 @@ class TranslatedHandle(DelegatingHandle, Struct, eq=False):
     def _delegate(self) -> object:
         return self._restarted or self._started
 
+    def _flush(self) -> None:
+        (self._restarted or self._started)._flush()
+
     def _unchecked_steps(self) -> Steps[Any]:
         return presented((yield from DelegatingHandle._unchecked_steps(self)), self._translated)
 

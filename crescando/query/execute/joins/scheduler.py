@@ -28,7 +28,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
-from crescando.common.signals import ends_work, refuse_reentry
+from crescando.common.signals import ends_work
 from crescando.common.threads import Future, Mutex
 from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
@@ -111,12 +111,9 @@ class JoinHandle(_Handle[Answer]):
         else:
             self.settled.fulfil(outcome)
 
-    def result(self, timeout_s: float | None = None) -> Answer:
-        """Block until the query completes and return its result."""
-        self._dispatcher.check_process()
-        refuse_reentry()
+    def _flush(self) -> None:
         self._scheduler.flush_in_worker()
-        return super().result(timeout_s)
+        super()._flush()
 
     @ends_work
     def cancel(self) -> None:
