@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from operator import is_
 from typing import Any, NamedTuple
 
 from msgspec import field
@@ -189,11 +190,16 @@ class SelectBinder(Sources):
             traversal = Traversal(cte, _with_aliases(list(map(scalar, start.outputs)), cte), marks)
             start, scope.n_added = traversal.start(start), len(traversal.names)
         scope.recursive = cte.alias
-        scope.queries[cte.alias] = _with_aliases(
-            [replace(scalar(x), normal=None) for x in start.outputs], cte
-        )
-        step = self._set_operand(union.expression)
-        return _combined(start, union, traversal.step(step) if traversal else step, is_plain=True)
+        columns = [replace(scalar(x), normal=None) for x in start.outputs]
+        while True:
+            scope.queries[cte.alias] = _with_aliases(columns, cte)
+            step = self._set_operand(union.expression)
+            query = _combined(start, union, traversal.step(step) if traversal else step, is_plain=True)
+            # PostgreSQL rejects a step that widens a column. Here it is bound again with the wider type.
+            wider = list(map(_widest, columns, query.outputs))
+            if all(map(is_, wider, columns)):
+                return query
+            columns = wider
 
     def _set_operand(self, node: Node) -> BoundQuery:
         return self.query(node) if node.key == "select" else self._operand(node)
@@ -526,6 +532,13 @@ def _with_groups(query: _Select, scope: Scope, outputs: Sequence[Node] | None, t
 def _with_aliases(outputs: Sequence[Value], cte: Node) -> list[Value]:
     """Return the columns of a WITH query, with the names of its column list."""
     return renamed(outputs, [each.name for each in cte.args["alias"].columns])
+
+
+def _widest(read: Value, result: Value) -> Value:
+    """Return the column that a recursive term reads, or its result if that has a wider type."""
+    if read.type.category not in ("number", "time") or read.type.category != result.type.category:
+        return read
+    return read if common_type((read, result), "UNION").name == read.type.name else result
 
 
 def _is_select(node: Node) -> bool:

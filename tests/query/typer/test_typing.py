@@ -106,6 +106,13 @@ def test_a_recursive_step_is_typed_with_the_widened_columns(store):
     assert rows == [(1,), (2.25,), (4.75,)]
 
 
+def test_a_widened_column_of_a_recursion_widens_those_that_read_it(store):
+    step = "SELECT a + 0.5, a * 3, b * 1 FROM r WHERE a < 2.5"
+    query = f"WITH RECURSIVE r(a, b, c) AS (SELECT 1, 0, 0 UNION ALL {step}) SELECT * FROM r ORDER BY a"
+
+    assert store.sql(query).rows() == [(1, 0, 0), (1.5, 3, 0), (2, 4.5, 3), (2.5, 6, 4.5)]
+
+
 @pytest.mark.parametrize(
     "query",
     [
@@ -120,7 +127,7 @@ def test_the_names_of_a_request_are_not_resolved_again(store, query):
 
 
 def test_a_join_sorts_the_columns_of_a_grouped_subquery_by_value():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE bids (id int PRIMARY KEY, price numeric)")
         store.sql("INSERT INTO bids VALUES (1, 20.00), (2, 20), (3, 20.0)")
         query = (
