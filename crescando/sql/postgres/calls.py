@@ -102,7 +102,7 @@ class CallBinder(SourceCalls, ABC):
                     raise _missing(node)
                 return as_value(name, rows)
             if not self.system and _OF_SERVER.fullmatch(name):
-                raise needs_server(name)
+                return self._without_server(node)
             if plugin := plugins.named(name):
                 return self._of_plugin(plugin, node)
             raise _missing(node)
@@ -142,6 +142,15 @@ class CallBinder(SourceCalls, ABC):
         coerced = self.source.coerced(call.this, arguments, call)
         self._operands[len(self._operands) - len(arguments) :] = coerced
         return coerced
+
+    def _without_server(self, node: Node) -> Value:
+        """Bind the session functions that queries of ``information_schema`` use, and refuse the others."""
+        name = node.this
+        if name not in ("current_schema", "current_database") or node.expressions or self.inputs.is_stored:
+            raise needs_server(name)
+        _check_plain(node)
+        value = self.names.current_schema() if name == "current_schema" else self.names.path.database
+        return replace(values.cast(literal(value), Type("name")), name=name)
 
     def _of_system(self, name: str, entry: ClientFunction, node: Node) -> Value:
         """Bind a function of the server. With constant arguments, it is evaluated in advance."""
@@ -195,7 +204,9 @@ class CallBinder(SourceCalls, ABC):
 
     def _called(self, name: str, node: Node) -> Value:
         args = node.args
-        is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
+        is_star = [each.key for each in node.expressions] == ["star"]
+        if is_star and name != "count":
+            raise PostgresError("42883", f"function {name}(*) does not exist", hint="Only count takes *.")
         nodes = node.expressions
         if name == "coalesce":
             arguments = branches.coalesced(list(map(self.branch, nodes)), self.inputs)

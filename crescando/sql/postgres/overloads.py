@@ -17,6 +17,9 @@ from crescando.sql.tree import Node, connected, function
 PREFERRED = frozenset({"float8", "text", "timestamptz", "interval", "inet", "bool"})
 _IMPLICIT_CASTS = frozenset({("time", "interval"), ("cidr", "inet")})
 
+_HINTS = {("count", 0): "Use count(*).", ("min", 2): "Use least.", ("max", 2): "Use greatest."}
+"""For the calls of other databases, by name and number of arguments; 2 stands for several."""
+
 Signature = tuple[Type, ...]
 
 
@@ -28,7 +31,8 @@ class _Candidate(NamedTuple):
 def missing(name: str, arguments: Sequence[Value]) -> PostgresError:
     """Return the error for a function that does not take these arguments."""
     listed = ", ".join(str(each.type) for each in arguments)
-    return PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
+    hint = _HINTS.get((name, min(len(arguments), 2)), "")
+    return PostgresError("42883", f"function {name}({listed}) does not exist or is not supported", hint=hint)
 
 
 def plain_call(name: str, arguments: Sequence[Value]) -> Node:

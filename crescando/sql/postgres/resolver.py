@@ -229,7 +229,7 @@ class Resolver:
     def created(self, name: Name, *, is_temporary: bool = False) -> str:
         """Return the stored name for a new object."""
         self.check_database(name)
-        schema = name.schema or (TEMPORARY if is_temporary else self._current_schema(name))
+        schema = name.schema or (TEMPORARY if is_temporary else self._creation_schema(name))
         if schema == TEMPORARY and not self.path.temporary:
             raise NoTemporarySchemaError("3F000", f'schema "{schema}" does not exist')
         namespace = self.namespace(schema, name.position)
@@ -243,7 +243,13 @@ class Resolver:
                 raise PostgresError("54000", message, hint="Drop some, or use DISCARD TEMP.")
         return self.stored(namespace, name.local)
 
-    def _current_schema(self, name: Name) -> str:
+    def current_schema(self) -> str | None:
+        """Return the first schema of the search path that exists."""
+        for each in self.path.listed():
+            self.used[each.entry] = self.schemas.get(each.entry)
+        return next(iter(self.path.current_schemas(self.schemas)), None)
+
+    def _creation_schema(self, name: Name) -> str:
         path = self.path
         for each in path.listed():
             is_usable = each.schema == TEMPORARY or path.has(each, self.schemas)

@@ -262,8 +262,11 @@ class Sources(CallBinder, ABC):
             raise missing_relation(name)
         if self.system:
             return name.local, *self._system_relation(f"{schema}.{name.local}", node)
-        if schema != information_schema.NAME or name.local not in information_schema.TABLES:
+        if schema != information_schema.NAME:
             raise needs_server(str(name))
+        if name.local not in information_schema.TABLES:
+            known = ", ".join(information_schema.TABLES)
+            raise unsupported(str(name), f"Without the server, the schema has {known}.")
         item = Node("table", this=node.this, db=identifier(schema))
         return name.local, item, columns_of(information_schema.TABLES[name.local])
 

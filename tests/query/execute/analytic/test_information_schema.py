@@ -36,7 +36,7 @@ def store():
             True,
             [
                 ("id", "integer", None, 32, 0, None, "NO", "YES"),
-                ("name", "character varying", 20, None, None, "'x'", "NO", "NO"),
+                ("name", "character varying", 20, None, None, "'x'::character varying", "NO", "NO"),
                 ("credit", "numeric", None, 9, 2, None, "YES", "NO"),
                 ("seen", "timestamp with time zone", None, None, None, None, "YES", "NO"),
             ],
@@ -46,7 +46,7 @@ def store():
         (
             "SELECT information_schema.views.view_definition FROM information_schema.views LIMIT 1",
             True,
-            [("SELECT name FROM users",)],
+            [(" SELECT users.name\n   FROM users;",)],
         ),
         (
             "SELECT constraint_type FROM information_schema.table_constraints ORDER BY 1",
@@ -90,6 +90,21 @@ def test_the_catalog_is_fresh(store, execution):
         store.sql("DROP VIEW late")
 
 
+def test_the_current_schema_follows_the_search_path_and_the_catalog(store):
+    query = "SELECT current_schema, current_database()"
+    with store.subsession() as session:
+        session.sql("SET search_path = later, public")
+        assert session.sql(query).rows() == [("public", "crescando")]
+        session.sql("CREATE SCHEMA later")
+        assert session.sql(query).rows() == [("later", "crescando")]
+        session.sql("DROP SCHEMA later")
+        assert session.sql(query).rows() == [("public", "crescando")]
+        with pytest.raises(NotSupportedError, match="current_schema"):
+            session.sql("CREATE VIEW here AS SELECT current_schema()")
+        session.sql("SET search_path = later")
+        assert session.sql(query).rows() == [(None, "crescando")]
+
+
 def test_an_unknown_table_lists_the_known_ones(store):
-    with pytest.raises(NotSupportedError, match=r"information_schema\.routines.*key_column_usage"):
+    with pytest.raises(NotSupportedError, match=r"(?s)information_schema\.routines.*key_column_usage"):
         store.sql("SELECT * FROM information_schema.routines")
