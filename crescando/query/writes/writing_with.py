@@ -16,11 +16,11 @@ from crescando.client.futures.waiting import Steps, wait
 from crescando.errors import CrescandoError, TableChangedError
 from crescando.expressions.binder.template import Params
 from crescando.query.bind.with_parts import Input, Part, parts_of
+from crescando.query.bind.with_schedule import Schedule
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.writes.base import follow_versions
 from crescando.query.writes.validation import validating
-from crescando.query.writes.with_schedule import Schedule
 from crescando.transactions.buffer.deferral import UNTIL_STATEMENT_END
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import retrying, statement_mode
@@ -37,7 +37,7 @@ class WritingWith(SqlPlan):
         super().__init__(context)
         self._context, self._planner = context, planner
         parts = parts_of(context.parsed)
-        schedule = Schedule(context, parts)
+        schedule = Schedule(context.parsed, context.catalog, parts)
         self._main, self._parts, targets = parts[-1], schedule.parts, schedule.targets.values()
         self._defers_keys = len(targets) > 1 and any(each.is_constrained for each in targets)
         self._plans = {each: self._planned(each, self.catalog, {}) for each in self._parts if not each.inputs}

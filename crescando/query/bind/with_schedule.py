@@ -16,14 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
 from crescando.query.bind.binder import bind
 from crescando.query.bind.translate import label_of, named_table
 from crescando.query.bind.with_parts import Input, Part, free_tables
-from crescando.query.execute.plans import PlanContext
 from crescando.query.logical.determinism import is_deterministic
 from crescando.schema import TableSchema, sources_of
-from crescando.sql.tree import QUERIES, Node, RowLock, column, connected
+from crescando.sql.tree import QUERIES, Node, Parsed, RowLock, column, connected
 from crescando.sql.view_locks import has_locking_view
 
 _SEPARATE = "use separate statements in one transaction"
@@ -32,8 +32,8 @@ _SEPARATE = "use separate statements in one transaction"
 class Schedule:
     """The `parts` of a statement in the order of execution, and the `targets` of its writes."""
 
-    def __init__(self, context: PlanContext, parts: Sequence[Part]) -> None:
-        self._parsed, self._catalog = context.parsed, context.catalog
+    def __init__(self, parsed: Parsed, catalog: Catalog, parts: Sequence[Part]) -> None:
+        self._parsed, self._catalog = parsed, catalog
         self.targets = {each: self._schema(each.tree.this) for each in parts if each.is_write}
         self._reached = {each: self._reached_by(each) for each in self.targets}
         self._early_reads: list[Part] = []
