@@ -50,7 +50,7 @@ def test_each_rule_with_an_example_is_counted():
 def test_only_low_thresholds_let_small_tables_restrict_reads_and_reuse_results():
     def fired():
         counts = Counter()
-        with counting_rules(counts), crescando.open(dialect="postgres", timeout_s=120) as store:
+        with counting_rules(counts), crescando.open(timeout_s=120) as store:
             fill(store)
             store.sql("SELECT id FROM sales WHERE shop IN (SELECT id FROM shops ORDER BY id LIMIT 1)")
             for n_rows in (200, 201):

@@ -108,7 +108,7 @@ def test_reference_table():
     assert "rotate" not in reference_table("numbers")
 
 
-def test_dialects():
+def test_postgresql_overloads():
     assert not {"rotate", "len"} & set(OVERLOADS)
     assert all(each in NAMES.values() for x, listed in OVERLOADS.items() if x != "_" for _, each in listed)
     assert [each[1:] for each, _ in OVERLOADS["char_length"]] == [(("bytea",), "int4"), (("text",), "int4")]

@@ -177,7 +177,7 @@ def random_plans(rng, counts):
 
 def differences(oracle, seeds, counts):
     """Yield a description of each statement whose rows differ."""
-    with low_thresholds(), crescando.open(dialect="postgres", storages=4, timeout_s=120) as store:
+    with low_thresholds(), crescando.open(storages=4, timeout_s=120) as store:
 
         def in_both(sql, own=""):
             store.sql(sql + own)

@@ -38,8 +38,8 @@ ALL_PARTS = "SELECT color % 3, count(*), sum(cents) FROM sales JOIN parts p ON p
 @pytest.fixture(scope="module")
 def stores():
     with (
-        crescando.open(dialect="postgres", timeout_s=120) as whole,
-        crescando.open(dialect="postgres", timeout_s=120, storages=4) as spread,
+        crescando.open(timeout_s=120) as whole,
+        crescando.open(timeout_s=120, storages=4) as spread,
     ):
         for store in whole, spread:
             for statement in TABLES.split(";"):

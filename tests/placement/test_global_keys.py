@@ -260,7 +260,7 @@ def test_a_load_moves_rows_of_any_types(engine):
     values = {"mood": "ok", "numeric": Decimal("1.5"), "int[]": [1], "bytea": b"x", "jsonb": "{}"}
     values |= {"date": date(2020, 1, 2), "inet": "10.0.0.1", "interval": timedelta(1), "char(2)": "ab"}
     columns = ", ".join(f"c{n} {kind} NOT NULL" for n, kind in enumerate(values))
-    with crescando.open(storages=3, engine=engine, dialect="postgres") as store:
+    with crescando.open(storages=3, engine=engine) as store:
         store.sql("CREATE TYPE mood AS ENUM ('ok')")
         store.sql(f"CREATE TABLE t (a text, b numeric, tenant text, {columns}, PRIMARY KEY (a, b))")
         store.sql("ALTER TABLE t SET (partition_key = tenant)")
@@ -284,7 +284,7 @@ def test_a_load_moves_rows_of_any_types(engine):
 def test_a_transaction_loads_into_its_own_table_by_the_current_key(store, key, monkeypatch):
     monkeypatch.setattr(write_paths, "fits_buffer", lambda *_: False)
     monkeypatch.setattr(write_paths, "fits_request", lambda _, n_rows, __: n_rows <= write_paths.OWN_ROWS)
-    with store.subsession(dialect="postgres") as session:
+    with store.subsession() as session:
         session.sql("BEGIN")
         session.sql(
             f"CREATE TABLE u (id int, tenant int, n int, PRIMARY KEY ({key})) WITH (partition_key = tenant)"

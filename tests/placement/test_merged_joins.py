@@ -5,6 +5,7 @@ import pytest
 import crescando
 from crescando.client.execution.placement_advice import WINDOW_READS
 from crescando.query.cut.shared_join import SharedJoin
+from crescando.query.execute.joins import statistics
 from crescando.query.execute.joins.copies import Copies
 from tests.placement import shop
 from tests.placement.moves import moved
@@ -13,8 +14,8 @@ from tests.placement.moves import moved
 @pytest.fixture(scope="module")
 def stores():
     with (
-        crescando.open(dialect="postgres") as whole,
-        crescando.open(dialect="postgres", storages=4) as spread,
+        crescando.open() as whole,
+        crescando.open(storages=4) as spread,
     ):
         for store in whole, spread:
             store.sql("CREATE TABLE members (id int PRIMARY KEY, name text) WITH (placement = reference)")
@@ -41,7 +42,8 @@ def stores():
         "SELECT max(n) FROM (SELECT count(*) n FROM events JOIN members m ON m.id = member GROUP BY name) s",
     ],
 )
-def test_only_the_matches_are_merged(stores, query):
+def test_only_the_matches_are_merged(stores, query, monkeypatch):
+    monkeypatch.setattr(statistics, "CHOICE_S", 600)  # Reading the sizes again would move further rows.
     whole, spread = stores
 
     assert sorted(spread.sql(query).rows()) == sorted(whole.sql(query).rows())

@@ -49,7 +49,7 @@ def outcome(session, statements, table):
 @pytest.mark.parametrize("engine", ["scan", "kv"])
 def test_the_placement_changes_no_result(kind, engine):
     rng = Random(kind + engine)
-    with crescando.open(storages=4, engine=engine) as store, store.subsession(dialect="postgres") as session:
+    with crescando.open(storages=4, engine=engine) as store, store.subsession() as session:
         for table, options in ("plain", ""), ("placed", "WITH (partition_key = tenant)"):
             session.sql(f"CREATE TABLE {table} (id int PRIMARY KEY, tenant {kind}, n int) {options}")
             session.sql(f"CREATE TABLE {table}_notes (id int REFERENCES {table} ON DELETE CASCADE)")
@@ -119,10 +119,12 @@ def test_the_key_outlasts_changes_of_the_table(store):
         with pytest.raises(CrescandoError) as raised:
             store.sql("INSERT INTO t VALUES (1, 9)")
         assert raised.value.sqlstate == "23505"
-    for change in "DROP k", "ALTER k DROP NOT NULL", "ADD PRIMARY KEY (tenant)", "ALTER k TYPE int USING 1":
+    for change in "ALTER k DROP NOT NULL", "ADD PRIMARY KEY (tenant)", "ALTER k TYPE int USING 1":
         with pytest.raises(CrescandoError):
             store.sql(f"ALTER TABLE t {change}")
     assert store.sql("SELECT * FROM t ORDER BY k").rows() == [(1, None), (2, 5)]
+    store.sql("ALTER TABLE t DROP k")
+    assert store.table("t").schema.declared_key == ()
 
 
 def test_null_keys_stay_together_when_their_range_is_split():

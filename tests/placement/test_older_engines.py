@@ -121,7 +121,7 @@ def test_its_feed_has_the_key_of_a_deleted_row():
 
 
 def test_a_transaction_resolves_conflicts_in_its_own_table():
-    with crescando.open(engine=Older, dialect="postgres") as store:
+    with crescando.open(engine=Older) as store:
         store.sql("BEGIN")
         store.sql(TABLE)
         for n, action in enumerate(["NOTHING", "NOTHING", "UPDATE SET tenant = excluded.tenant"]):

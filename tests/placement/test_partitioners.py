@@ -27,7 +27,7 @@ PLACED = f"""(partitioner = '{NAME}', partitioner_options = '{{"slots": 1}}')"""
 
 
 def opened(*path, **options):
-    store = crescando.open(*path, dialect="postgres", **options)
+    store = crescando.open(*path, **options)
     if not store.tables():
         store.sql("CREATE TYPE kinds AS ENUM ('view', 'click')")
     return store
@@ -102,8 +102,7 @@ def test_restore_fills_an_empty_table_with_another_placement(tmp_path, placement
         check_placed(store, expected)
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_a_parameter_is_obeyed_or_refused(dialect):
+def test_a_parameter_is_obeyed_or_refused():
     refusals = {
         "(partitioner = 'absent')": "not installed",
         "(partition = 'hash')": 'unrecognized parameter "partition"',
@@ -115,7 +114,7 @@ def test_a_parameter_is_obeyed_or_refused(dialect):
         "(placement = reference, partitioner = hash)": "reference table with a partitioner",
         "(placement)": "the placement",
     }
-    with crescando.open(dialect=dialect) as store:
+    with crescando.open() as store:
         tuning = "(fillfactor = 70, toast.autovacuum_enabled = off, autovacuum_enabled, oids = false)"
         store.sql(f"CREATE TABLE t (a int PRIMARY KEY WITH (fillfactor = 90), b int) WITH {tuning}")
         for parameters, message in refusals.items():

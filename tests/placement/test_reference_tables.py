@@ -19,7 +19,7 @@ from tests.scale import full_only, quick_cases
 
 
 def opened(*path, **options):
-    return crescando.open(*path, dialect="postgres", timeout_s=120, **options)
+    return crescando.open(*path, timeout_s=120, **options)
 
 
 @pytest.fixture
@@ -263,9 +263,8 @@ def test_a_placement_that_does_not_fit_is_refused_before_rows_move():
         ("ALTER TABLE t SET (placement = )", "syntax error"),
     ],
 )
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_bad_parameters(statement, message, dialect):
-    with crescando.open(dialect=dialect) as store:
+def test_bad_parameters(statement, message):
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (a int PRIMARY KEY, b int)")
         with pytest.raises(CrescandoError, match=message):
             store.sql(statement)

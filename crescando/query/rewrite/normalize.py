@@ -149,9 +149,9 @@ def drop_clauses_of_tests(subquery: plan.Subquery) -> None:
 
 
 def drop_constants_of_exists(subquery: plan.Subquery) -> None:
-    """EXISTS ignores a select list of constants, including the one that stands for an empty list.
+    """EXISTS ignores a select list of constants.
 
-    Before: SELECT id FROM shops s WHERE EXISTS (SELECT FROM sales WHERE shop = s.id)
+    Before: SELECT id FROM shops s WHERE EXISTS (SELECT NULL FROM sales WHERE shop = s.id)
     After:  SELECT id FROM shops s WHERE EXISTS (SELECT true FROM sales WHERE shop = s.id)
     """
     inner = subquery.query

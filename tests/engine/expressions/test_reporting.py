@@ -157,7 +157,7 @@ def test_many_wide_decimals_sort_as_their_stored_forms(extra):
 
 
 def test_a_unique_index_on_buckets():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric)")
         store.sql("CREATE UNIQUE INDEX ON t ((floor(n / 2.50) * 2.50))")
         store.sql("INSERT INTO t VALUES (1, 5), (2, 0.000)")
@@ -170,7 +170,7 @@ def test_a_unique_index_on_buckets():
 
 def test_computed_keys_group_equal_numbers_and_keep_their_scale():
     one_scale = ["floor(n / 7.5) * 7.5", "abs(-round(n, 2)) + id % 2", "ceil(n) % 3.0", "floor(n) * $1"]
-    with crescando.open(dialect="postgres", storages=2) as store:
+    with crescando.open(storages=2) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric)")
         values = [None, *map(Decimal, ["1", "1.0", "1.00", "0", "0.0", "-7.5", "15", "-0.001"])]
         store.table("t").insert(list(enumerate(values * 9))).result()

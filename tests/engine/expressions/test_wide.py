@@ -124,7 +124,7 @@ def filled(store, n_rows):
 
 @pytest.mark.parametrize(("options", "n_rows"), [({"storages": 2}, 3000), ({"engine": "kv"}, 200)])
 def test_sums_and_means_follow_writes(options, n_rows):
-    with crescando.open(dialect="postgres", **options) as store, localcontext(prec=3000):
+    with crescando.open(**options) as store, localcontext(prec=3000):
         filled(store, n_rows)
         for written in ("1.5", "1e-20", "-1e200", "NaN"):
             store.sql(f"UPDATE t SET n = '{written}' WHERE id = 100")
@@ -146,7 +146,7 @@ def test_sums_and_means_follow_writes(options, n_rows):
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         filled(opened, 3000)
         yield opened
 
@@ -208,7 +208,7 @@ def test_extremes_and_first_rows_of_computed_values(store, term):
 
 
 def test_each_group_of_a_shared_sum_has_its_own_scale():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY)")
         store.table("t").insert({"id": np.arange(300_000)}).result()
         term = "CASE id WHEN 20 THEN 0.50 WHEN 299998 THEN 0.250 ELSE 1 END"
@@ -217,13 +217,15 @@ def test_each_group_of_a_shared_sum_has_its_own_scale():
             assert [str(x) for (x,) in handle.result().rows()] == ["99999", "99999.250", "99999.50"]
 
 
-def test_the_default_dialect():
+def test_wide_columns_in_writes_and_expressions():
     with crescando.open() as store:
-        store.sql("CREATE TABLE t (m decimal(19,4) PRIMARY KEY, n vardecimal, w decimal(30,2), d numeric)")
+        store.sql(
+            "CREATE TABLE t (m decimal(19,4) PRIMARY KEY, n vardecimal, w decimal(30,2), d decimal(18,3))"
+        )
         store.sql("INSERT INTO t VALUES (999999999999999.9999, 1.50, 1.005, 1), (-2, 7, NULL, 2)")
         store.sql("UPDATE t SET w = round(w * 1.1, 2), n = n * 1.0 + d WHERE m > 0.00001")
         with pytest.raises(CrescandoError, match="round"):
-            store.sql("UPDATE t SET w = w / 3")
+            store.table("t").update(None, "w = w / 3").result()
         (row,) = store.sql("SELECT m + 1, n, w, d, n / 3, sqrt(n * 10), abs(-w) FROM t WHERE n = 2.5").rows()
         assert (
             " ".join(map(str, row))

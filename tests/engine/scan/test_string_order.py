@@ -118,7 +118,7 @@ def test_cycles(stores, kernel_set):
 
 @pytest.mark.parametrize("executor", [nullcontext, in_cycles])
 def test_a_collation(stores, executor):
-    """In EBCDIC, digits follow letters. The PostgreSQL dialect sorts by these expressions."""
+    """In EBCDIC, digits follow letters. Translated queries sort by these expressions."""
     (store, peer), key = stores, "collation_key(s, 'bytes:cp037:C')"
     known = peer.execute("SELECT s, id FROM t WHERE s IS NOT NULL").fetchall()
     known.sort(key=lambda row: (row[0].encode("cp037"), row[1]), reverse=True)

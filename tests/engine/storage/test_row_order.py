@@ -108,7 +108,7 @@ def test_shuffled_rows_are_noticed():
 
 
 def test_compaction_and_a_changed_column_type():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         by_small_inserts(store, create(store))
         store.sql("DELETE FROM t WHERE n % 5 > 0")
         assert is_ordered(store, n_rows=20)
@@ -141,7 +141,7 @@ def test_reopening(tmp_path, storages):
 @pytest.fixture
 def with_strays():
     """Every zone has an event of 1960."""
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         by_insert(store, create(store))
         store.sql("UPDATE t SET at = '1960-01-01' WHERE n % 48 = 1")
         yield store

@@ -279,13 +279,11 @@ def test_a_transaction_sees_its_writes_and_validates_its_reads(store, writer, qu
     assert raised.value.sqlstate == "40001"
 
 
-@pytest.mark.parametrize("dialect", ["postgres", "crescando"])
-def test_explain_analyze_runs_only_queries(store, dialect):
-    with store.subsession(dialect=dialect) as session:
-        for query in ("SELECT id FROM shops", "SELECT id FROM shops JOIN sales USING (id)"):
-            assert session.sql(f"EXPLAIN ANALYZE {query}").rows()[-1][0].startswith("Total: 5 rows in ")
-        with pytest.raises(CrescandoError, match="not supported for writes"):
-            session.sql("EXPLAIN ANALYZE DELETE FROM shops")
+def test_explain_analyze_runs_only_queries(store):
+    for query in ("SELECT id FROM shops", "SELECT id FROM shops JOIN sales USING (id)"):
+        assert store.sql(f"EXPLAIN ANALYZE {query}").rows()[-1][0].startswith("Total: 5 rows in ")
+    with pytest.raises(CrescandoError, match="not supported for writes"):
+        store.sql("EXPLAIN ANALYZE DELETE FROM shops")
 
 
 def test_a_sorted_set_operation_keeps_its_outer_columns_in_an_unused_with_query(store):

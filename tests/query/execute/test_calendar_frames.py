@@ -67,7 +67,7 @@ PLACES = [
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=300) as opened:
+    with crescando.open(timeout_s=300) as opened:
         for statement in TABLE.split(";"):
             opened.sql(statement)
         yield opened
@@ -184,7 +184,6 @@ def test_an_argument_is_evaluated_once_per_row(store):
 
 @pytest.fixture(scope="module")
 def sales():
-    """A store with its own dialect."""
     with crescando.open(timeout_s=300) as opened:
         opened.sql("CREATE TABLE sales (id int PRIMARY KEY, sold timestamp, reach int)")
         opened.sql("""INSERT INTO sales
@@ -204,11 +203,10 @@ MONTH = "OVER (ORDER BY sold RANGE INTERVAL 1 MONTH PRECEDING)"
         (f"sum(count(*)) {MONTH}", "GROUP BY ALL", [1, 1, 2]),
         # A frame with an offset per row does move backward.
         ("count(*) OVER (ORDER BY id RANGE reach PRECEDING)", "", [1, 1, 3]),
-        ("count(*) OVER (ORDER BY sold RANGE INTERVAL (reach) DAY PRECEDING)", "", [1, 1, 3]),
     ],
 )
 @pytest.mark.parametrize("path", [in_duckdb, as_planned])
-def test_frames_in_the_stores_dialect(sales, path, call, clauses, expected):
+def test_frames_with_additional_syntax(sales, path, call, clauses, expected):
     query = f"SELECT sold, {call} AS c FROM sales WHERE id > 0 {clauses} ORDER BY sold"
     assert [count for _, count in path(sales, query).rows()] == expected
 

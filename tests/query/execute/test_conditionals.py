@@ -32,7 +32,7 @@ DATA_ERROR = "a data exception"
 
 @contextmanager
 def filled(**options):
-    with crescando.open(dialect="postgres", timeout_s=300, **options) as opened:
+    with crescando.open(timeout_s=300, **options) as opened:
         for statement in cases.SETUP:
             opened.sql(statement)
         opened.sql("CREATE TABLE original AS SELECT * FROM t")
@@ -173,7 +173,7 @@ def test_the_comparison_detects_eager_evaluation(store, oracle, monkeypatch):
     assert differences(store, oracle, as_planned, ["SELECT id, coalesce({column}, {fallible}) FROM t"])
 
 
-def test_ifnull_in_the_stores_dialect():
+def test_ifnull():
     with crescando.open() as store:
         store.sql("CREATE TABLE lines (id int PRIMARY KEY, price int, total int, quantity int)")
         store.sql("INSERT INTO lines VALUES (1, 7, 0, 0), (2, NULL, 12, 3)")

@@ -15,7 +15,7 @@ RUNNING = "SELECT id / 10, sum(sum(total)) OVER (ORDER BY id / 10) FROM t WHERE 
 
 @pytest.fixture(scope="module")
 def store():
-    with using("numba"), crescando.open(dialect="postgres") as opened:
+    with using("numba"), crescando.open() as opened:
         columns = "n AS id, 'item ' || n AS name, (n % 900 / 100.0)::numeric(8, 2) AS total"
         opened.sql(f"CREATE TABLE t AS SELECT {columns} FROM generate_series(1, 4000) g (n)")
         yield opened

@@ -52,7 +52,7 @@ def store(request):
     with (
         using("numba"),
         patch("crescando.engine.scan.executors.PROGRAM_ROWS_MIN", 0),
-        crescando.open(dialect="postgres", storages=request.param, timeout_s=120) as opened,
+        crescando.open(storages=request.param, timeout_s=120) as opened,
     ):
         opened.sql(
             "CREATE TABLE t (shop int, id int, k bigint, n int, total numeric(9, 2), wide numeric(30, 3), "

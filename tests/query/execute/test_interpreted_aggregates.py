@@ -37,7 +37,7 @@ CALLS = [
 @pytest.fixture(scope="module")
 def store():
     rng = Random(4)
-    with crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(timeout_s=120) as opened:
         opened.sql(f"CREATE TABLE t (id int PRIMARY KEY, g int, {', '.join(COLUMNS)})")
         rows = []
         for n in range(700):

@@ -30,7 +30,7 @@ FRAMES = [
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(timeout_s=120) as opened:
         fill(opened)
         yield opened
 
@@ -201,12 +201,12 @@ def test_duckdb_takes_over_only_the_executions_with_many_rows(store):
         (f"SELECT (SELECT id FROM {FEW} a)", "21000"),
         (f"SELECT 1 % (id - id) FROM {FEW} a", "22012"),
         (f"SELECT id FROM {FEW} a GROUP BY id % 2", "42803"),
-        (f"SELECT sum(id + 9223372036854775000) FROM {FEW} a", "22003"),
+        (f"SELECT sum(id + 9223372036854775807) FROM {FEW} a", "22003"),
     ],
 )
 def test_errors_are_reported(store, query, sqlstate):
-    with store.subsession(dialect="crescando") as session, pytest.raises(CrescandoError) as raised:
-        session.sql(query)
+    with pytest.raises(CrescandoError) as raised:
+        store.sql(query)
     assert raised.value.sqlstate == sqlstate
 
 

@@ -11,8 +11,7 @@ from crescando.errors import ReadFailedError
 from crescando.query.execute import query_handle
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_only_a_large_result_is_sorted_in_a_worker(monkeypatch, dialect):
+def test_only_a_large_result_is_sorted_in_a_worker(monkeypatch):
     threads, order = [], clauses._rows_of
 
     def recorded(*arguments):
@@ -24,7 +23,7 @@ def test_only_a_large_result_is_sorted_in_a_worker(monkeypatch, dialect):
 
     monkeypatch.setattr(query_handle, "INLINE_ROWS_MAX", 500)
     monkeypatch.setattr(clauses, "_rows_of", recorded)
-    with crescando.open(dialect=dialect) as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t AS SELECT n FROM generate_series(1, 1000) g (n)")
         for n, grouping in ((400, ""), (400, "GROUP BY n"), (900, ""), (900, "GROUP BY n")):
             assert asyncio.run(first(f"SELECT n FROM t WHERE n <= {n} {grouping} ORDER BY n DESC")) == (n,)

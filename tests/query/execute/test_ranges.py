@@ -52,7 +52,7 @@ ZONES = "UTC", "Europe/Berlin"
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one storage", "three"])
 def store(request):
-    with crescando.open(dialect="postgres", storages=request.param, timeout_s=120) as opened:
+    with crescando.open(storages=request.param, timeout_s=120) as opened:
         for statement in TABLE.split(";"):
             opened.sql(statement)
         yield opened
@@ -216,9 +216,8 @@ def test_a_lateral_limit_sees_the_writes_of_its_transaction(store, level):
 def test_keys_restrict_distinct_rows_whose_sort_key_storage_computes(store):
     first = "SELECT DISTINCT s FROM t WHERE i = o.i ORDER BY upper(s) LIMIT 1"
     query = f"SELECT ({first}) FROM t o WHERE id = 5"
-    with store.subsession(dialect="crescando") as session:
-        assert session.sql(query).rows() == in_duckdb(session, query).rows()
-        assert fetched_rows(session, query) <= 5
+    assert store.sql(query).rows() == in_duckdb(store, query).rows()
+    assert fetched_rows(store, query) <= 5
 
 
 def test_the_series_of_all_rows_advance_together(store):

@@ -44,8 +44,6 @@ def on_path(store, path, query, params=None):
         ("SELECT id, 'year' AS unit FROM @ WHERE date_part(unit, d) = 2021", [2]),
         ("SELECT aB FROM @ WHERE ID = (SELECT 1)", [6]),
         ("SELECT x FROM (SELECT id, id FROM @) q (x) ORDER BY id DESC", [2, 1]),
-        ("SELECT p AS x, q AS x FROM (SELECT n AS p, n AS q FROM @) z ORDER BY x", [10, 20]),
-        ("SELECT count() FROM @", [2]),
     ],
 )
 def test_a_name_has_one_meaning(store, path, query, expected):
@@ -57,12 +55,13 @@ def test_a_name_has_one_meaning(store, path, query, expected):
 @pytest.mark.parametrize(
     ("query", "sqlstate", "message"),
     [
-        ("SELECT ab FROM @", "42702", "write 'Ab' or 'aB'"),
-        ("SELECT id AS x, n AS x FROM @ ORDER BY x", "42702", "use distinct aliases"),
-        ("SELECT * FROM (WITH w AS (SELECT n FROM @) SELECT * FROM w a, w b ORDER BY n)", "42702", "qualify"),
+        ("SELECT ab FROM @", "42702", 'can mean "Ab" or "aB"'),
+        ("SELECT id AS x, n AS x FROM @ ORDER BY x", "42702", 'ORDER BY "x" is ambiguous'),
+        ("WITH w AS (SELECT n FROM @) SELECT 1 FROM w a, w b ORDER BY n", "42702", '"n" is ambiguous'),
         ("SELECT id FROM @ GROUP BY 2", "42P10", "GROUP BY position 2"),
-        ("SELECT min(id, n) FROM @", "42883", "use least"),
-        ("SELECT sum(*) FROM @", "42601", "only count"),
+        ("SELECT min(id, n) FROM @", "42883", "Use least"),
+        ("SELECT sum(*) FROM @", "42883", "Only count"),
+        ("SELECT count() FROM @", "42883", r"Use count\(\*\)"),
     ],
 )
 def test_a_mistake_has_one_error(store, path, query, sqlstate, message):
@@ -109,7 +108,8 @@ def test_rows_in_a_schema_can_be_locked(store):
     ("subquery", "is_correlated"),
     [
         ("SELECT k FROM u WHERE k = n", True),
-        ("SELECT k AS n FROM u GROUP BY n ORDER BY n + 1", False),
+        ("SELECT k AS n FROM u GROUP BY n ORDER BY n", False),
+        ("SELECT k AS n FROM u GROUP BY n ORDER BY n + 1", True),
         ("SELECT n FROM (SELECT k, k AS n FROM u) q (first)", False),
         ("WITH w AS (SELECT k + n AS x FROM u) SELECT x FROM w", True),
     ],
@@ -120,9 +120,9 @@ def test_only_a_correlated_write_becomes_a_join(store, subquery, is_correlated):
     assert ("with its query" in first) == is_correlated
 
 
-@pytest.mark.parametrize(("path", "n_rows"), [*zip(PATHS, (2, 0, 2), strict=True)])
-def test_an_alias_hides_a_clock_only_in_a_join(store, path, n_rows):
-    assert len(on_path(store, path, "SELECT d AS current_date FROM @ WHERE d < current_date")) == n_rows
+@pytest.mark.parametrize("path", PATHS)
+def test_an_alias_does_not_hide_a_clock(store, path):
+    assert len(on_path(store, path, "SELECT d AS current_date FROM @ WHERE d < current_date")) == 2
 
 
 def test_a_test_on_the_wrong_path_fails(store):

@@ -5,7 +5,7 @@ from tests.query.plans.cases import PLANS, fill_for_examples, plans
 from tests.query.plans.listings import LISTINGS, listings, open_shop
 
 if __name__ == "__main__":
-    with crescando.open(dialect="postgres", timeout_s=120) as store:
+    with crescando.open(timeout_s=120) as store:
         fill_for_examples(store)
         PLANS.write_text(plans(store), encoding="utf-8")
     with open_shop() as store:

@@ -24,7 +24,7 @@ QUERIES = {
 
 @contextmanager
 def open_shop():
-    with using("numba"), crescando.open(dialect="postgres", timeout_s=120) as store:
+    with using("numba"), crescando.open(timeout_s=120) as store:
         store.sql("CREATE TABLE shops (id int PRIMARY KEY, region text)")
         store.sql("CREATE TABLE sales (id int PRIMARY KEY, shop int, kind text, cents int, weight float8)")
         store.sql("INSERT INTO shops SELECT x, 'r' || x % 3 FROM generate_series(0, 9) x")

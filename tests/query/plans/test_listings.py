@@ -2,7 +2,6 @@ from pathlib import Path
 
 import pytest
 
-import crescando
 from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, Assembler
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
@@ -89,13 +88,3 @@ def test_nulls_and_row_errors_do_not_fail_a_listing(store, condition):
     assert "scan 1, of sales:" in listing(
         store, f"SELECT sum(shop) FROM sales WHERE id = shop OR {condition}"
     )
-
-
-def test_only_a_plain_explain_in_the_own_dialect_keeps_the_released_on_clause():
-    with crescando.open() as own:
-        own.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
-        query = "SELECT count(u.n) FROM t LEFT JOIN t u ON u.id = t.n WHERE t.id > 5"
-        plain, verbose = (str(own.sql(f"EXPLAIN {each} {query}")) for each in ("", "VERBOSE"))
-
-    assert "where t.id > 5\n    Left join t on col('t.n') == col('t.id')" in plain
-    assert "Left join t on t.n = t.id" in verbose

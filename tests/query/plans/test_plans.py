@@ -14,7 +14,7 @@ REPEATABLE = [name for name, (query, _) in EXAMPLES.items() if not re.search("ra
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(timeout_s=120) as opened:
         fill_for_examples(opened)
         yield opened
 

@@ -157,7 +157,7 @@ def test_a_query_has_the_rows_of_postgres(tree, name):
 @pytest.mark.parametrize("name", WRITES)
 def test_a_write_changes_as_many_rows_as_in_postgres(name, in_transaction, storages):
     write, n_rows = WRITES[name]
-    with crescando.open(dialect="postgres", storages=storages, timeout_s=120) as store:
+    with crescando.open(storages=storages, timeout_s=120) as store:
         for statement in TABLES.split(";"):
             store.sql(statement)
         if in_transaction:

@@ -45,9 +45,8 @@ def stacked(seed):
     return f"WITH {', '.join(tables)} {query}" if tables else query
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_generated_stacks_keep_their_results(dialect):
-    with crescando.open(dialect=dialect) as store, counting_rules(counts := Counter()):
+def test_generated_stacks_keep_their_results():
+    with crescando.open() as store, counting_rules(counts := Counter()):
         fill(store)
         for query in map(stacked, range(scaled(50, 2000))):
             ours, plain = store.sql(query), in_duckdb(store, query)

@@ -55,13 +55,12 @@ def test_the_result_is_kept(store, name):
 
 def test_a_view_with_a_pushed_parameter_is_used_twice(store):
     query = "WITH w AS (SELECT id FROM totals WHERE id = ?) SELECT id FROM w UNION SELECT max(id) FROM w"
-    with store.subsession(dialect="crescando") as session:
-        session.sql(
-            "CREATE VIEW totals AS "
-            "SELECT id, (SELECT count(*) FROM shops FULL JOIN sales USING (id)) AS n FROM shops"
-        )
-        for shop in (2, 3):
-            assert session.sql(query, [shop]).rows() == [(shop,)]
+    store.sql(
+        "CREATE VIEW totals AS "
+        "SELECT id, (SELECT count(*) FROM shops FULL JOIN sales USING (id)) AS n FROM shops"
+    )
+    for shop in (2, 3):
+        assert store.sql(query, [shop]).rows() == [(shop,)]
 
 
 @pytest.mark.parametrize(

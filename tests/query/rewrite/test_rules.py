@@ -30,7 +30,7 @@ UNUSED_JOIN = "SELECT shop, count(*) FROM sales LEFT JOIN shops s ON s.id = shop
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(timeout_s=120) as opened:
         fill(opened)
         yield opened
 
@@ -107,7 +107,7 @@ def test_the_rules_run_before_a_shared_join_is_chosen(store):
 
 @pytest.mark.parametrize("storages", [1, 3])
 def test_a_removed_join_returns_when_another_client_replaces_its_table(storages):
-    with crescando.open(dialect="postgres", storages=storages) as store, store.session("other") as other:
+    with crescando.open(storages=storages) as store, store.session("other") as other:
         fill(store)
         for _ in range(3):
             [(_, n_rows)] = in_storage(store, UNUSED_JOIN).rows()

@@ -1,4 +1,4 @@
-"""In the store's dialect, a volatile call has one value per row. Chance failures are rarer than 1e-9."""
+"""A volatile call has one value per row. Chance failures are rarer than 1e-9."""
 
 import pytest
 
@@ -16,7 +16,7 @@ INVARIANTS = [
     "WITH c AS NOT MATERIALIZED (SELECT random() AS r) SELECT a.r = b.r FROM c a, c b",
 ]
 N_CALLS = {
-    "SELECT id, g, avg(nextval('s')) FROM v GROUP BY id": 100,
+    "SELECT id, g, avg(nextval('s')) FROM t WHERE g = 1 GROUP BY id": 100,
     "SELECT g, avg(nextval('s')) FROM t GROUP BY ALL": 400,
     "SELECT avg(nextval('s')) FROM t": 400,
     "SELECT id, g, avg(nextval('s')), (SELECT max(u.id) FROM t u WHERE u.id < t.id) FROM t GROUP BY id": 400,
@@ -33,10 +33,9 @@ N_CALLS = {
 @pytest.fixture(scope="module")
 def store():
     with crescando.open() as store:
-        store.subsession(dialect="postgres").sql("CREATE SEQUENCE s")
+        store.sql("CREATE SEQUENCE s")
         store.sql("CREATE TABLE t (id int PRIMARY KEY, g int)")
         store.sql("INSERT INTO t SELECT n, n % 4 FROM generate_series(1, 400) n")
-        store.sql("CREATE VIEW v AS SELECT * FROM t WHERE g = 1")
         yield store
 
 

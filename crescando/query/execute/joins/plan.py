@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.reuse import OBSERVED_READS
@@ -86,11 +86,7 @@ def planned(
 
 def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> Iterator[str]:
     source = branch.table.source
-    statement, shown = EXPLAINING.get(), ""
-    if on:
-        # A plain EXPLAIN in the store's dialect prints this clause as release 0.4.0 did.
-        is_sql = statement.source or statement.is_verbose
-        shown += f" on {_shown(query, on, as_sql if is_sql else repr)}"
+    shown = f" on {_shown(query, on)}" if on else ""
     if branch.filters:
         shown += f" where {_shown(query, branch.filters)}"
     yield f"{verb} {'subquery' if isinstance(source, Body) else source.name}{shown}"
@@ -101,10 +97,10 @@ def _describe(query: JoinQuery, verb: str, branch: Branch, on: list[Expr]) -> It
     yield from indented(below + [f"Filter {_shown(query, [each])}" for each in branch.conditions])
 
 
-def _shown(query: JoinQuery, conditions: list[Expr], notation: Callable[[Expr], str] = as_sql) -> str:
+def _shown(query: JoinQuery, conditions: list[Expr]) -> str:
     def named(column: ColumnName) -> Expr:
         assert isinstance(column, JoinColumn)
         source = query.all_tables[column.table].source
         return ColumnName(f"{'subquery' if isinstance(source, Body) else source.name}.{column.name}")
 
-    return notation(with_columns(connect("and", *conditions), named))
+    return as_sql(with_columns(connect("and", *conditions), named))

@@ -45,8 +45,8 @@ def test_distinct_sums_share_an_expression_only_while_its_constants_agree(store)
 def sessions(store):
     """Sessions for storage and for DuckDB, in a zone in which a cast to timestamptz changes the number."""
     with (
-        store.subsession(dialect="postgres") as own,
-        store.subsession(dialect="postgres", execution="duckdb") as reference,
+        store.subsession() as own,
+        store.subsession(execution="duckdb") as reference,
     ):
         own.sql("CREATE TABLE events (id int PRIMARY KEY, n int, day date, at timestamp, zoned timestamptz)")
         own.sql("""

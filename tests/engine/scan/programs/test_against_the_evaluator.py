@@ -50,7 +50,7 @@ def store():
     with (
         using("numba"),
         patch.object(executors, "PROGRAM_ROWS_MIN", 0),
-        crescando.open(dialect="postgres") as opened,
+        crescando.open() as opened,
     ):
         for table, n_rows in (("f", N_ROWS), ("d", 40)):
             opened.sql(f"CREATE TABLE {table} ({COLUMNS})")

@@ -15,7 +15,7 @@ def test_a_list_of_narrow_integers_selects_zones(column):
     query = (
         f"SELECT sum(sum(id)) OVER () FROM t WHERE {column} IN ({', '.join(map(str, range(0, 3_000, 3)))})"
     )
-    with using("numba"), crescando.open(dialect="postgres") as store:
+    with using("numba"), crescando.open() as store:
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()
         store.sql(query)
         (before,) = (each for each in store.cluster.statistics().values() if "rows_scanned" in each)

@@ -37,7 +37,7 @@ def store():
         "sales": pa.table(sales | {"total": ids % 97, "note": ids % 2}),
         "buyers": pa.table({"id": ids[:999], "region": ids[:999] % 9, "visits": ids[:999]}),
     }
-    with using("numba"), crescando.open(dialect="postgres") as store:
+    with using("numba"), crescando.open() as store:
         for name, rows in tables.items():
             store.create_table(name, like=rows, primary_key="id").insert(rows).result()
         yield store

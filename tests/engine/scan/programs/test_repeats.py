@@ -14,7 +14,7 @@ N_PEOPLE, N_VISITS = 300, 9_000
 
 @pytest.fixture(scope="module")
 def store():
-    with using("numba"), crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with using("numba"), crescando.open(timeout_s=120) as opened:
         opened.sql("CREATE TABLE people (id int PRIMARY KEY, born date, seen timestamp, wait interval)")
         opened.sql(
             "INSERT INTO people SELECT x, date '1960-01-01' + nullif(x, 7) * 3, "

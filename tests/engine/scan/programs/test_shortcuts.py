@@ -18,7 +18,7 @@ EXTREMES = ", ".join(f"min({x}), max({x})" for x in ("id", "n", "total", "rate",
 
 @pytest.fixture
 def store():
-    with using("numba"), crescando.open(dialect="postgres", timeout_s=120) as opened:
+    with using("numba"), crescando.open(timeout_s=120) as opened:
         opened.sql(
             "CREATE TABLE t (id int PRIMARY KEY, k bigint, n int, total numeric(9, 2), rate float8, "
             "narrow real, seen timestamp, absent int, name text)"

@@ -70,30 +70,33 @@ def sqlite():
     "query",
     [
         "SELECT * FROM a FULL JOIN b USING (id) LEFT JOIN c USING (id) ORDER BY 1",
-        "SELECT id, c.* FROM (SELECT id FROM a) q NATURAL RIGHT JOIN c ORDER BY c.x DESC",
-        "SELECT a.id, c.id FROM a LEFT JOIN (b JOIN c ON b.x = c.id) ON a.id = b.id ORDER BY 2, 1",
+        "SELECT id, c.* FROM (SELECT id FROM a) q NATURAL RIGHT JOIN c ORDER BY c.x DESC NULLS LAST",
+        "SELECT a.id, c.id FROM a LEFT JOIN (b JOIN c ON b.x = c.id) ON a.id = b.id "
+        "ORDER BY 2 NULLS FIRST, 1",
         "SELECT count(*) FROM a, b JOIN c ON a.id = c.id",
         "SELECT A.ID, a.s, count(b.id) n FROM a LEFT JOIN b ON b.x = a.id "
         "GROUP BY a.id HAVING n < 2 ORDER BY 1",
         "SELECT (a.x + 1) * 2, sum(DISTINCT b.x) FILTER (WHERE b.id > 1) FROM a, b "
-        "GROUP BY a.x + 1 ORDER BY 1",
-        "SELECT upper(a.s) || 'x', avg(b.x), total(b.x) FROM a, b GROUP BY upper(a.s) ORDER BY max(a.id)",
+        "GROUP BY a.x + 1 ORDER BY 1 NULLS FIRST",
+        "SELECT upper(a.s) || 'x', CAST(avg(b.x) AS float8), total(b.x) FROM a, b "
+        "GROUP BY upper(a.s) ORDER BY max(a.id)",
         "SELECT -a.id AS id FROM a, c WHERE c.id = 0 ORDER BY id LIMIT 2 OFFSET 1",
         "SELECT (SELECT max(x) FROM b WHERE b.id < a.id), x NOT IN (SELECT x FROM c) FROM a ORDER BY id",
         "SELECT id FROM a WHERE (id, s) IN (SELECT id, s FROM b) OR id IN (VALUES (3)) ORDER BY 1",
-        "SELECT s FROM a UNION SELECT NULL UNION ALL SELECT 'z' EXCEPT SELECT s FROM c ORDER BY s DESC",
+        "SELECT s FROM a UNION SELECT NULL UNION ALL SELECT 'z' EXCEPT SELECT s FROM c "
+        "ORDER BY s DESC NULLS LAST",
         "SELECT x FROM a INTERSECT SELECT x FROM b ORDER BY 1 NULLS LAST",
         "WITH a(k) AS (SELECT id FROM b), d AS (SELECT k + 1 k FROM a) SELECT * "
         "FROM a JOIN d USING (k) ORDER BY 1",
-        "WITH RECURSIVE r(n, s) AS (SELECT id, NULL FROM a WHERE id = 4 UNION ALL "
+        "WITH RECURSIVE r(n, s) AS (SELECT CAST(id AS bigint), NULL FROM a WHERE id = 4 UNION ALL "
         "SELECT n * 1000, 'x' FROM r WHERE n < 1e12) SELECT * FROM r ORDER BY 1",
         "WITH RECURSIVE r(n) AS (VALUES (1) UNION SELECT b.x FROM r JOIN b ON b.id = n) "
         "SELECT * FROM r ORDER BY 1",
         "SELECT rank() OVER w, lag(s, 1, '-') OVER w, ntile(2) OVER w, sum(id) OVER (w ROWS 1 PRECEDING) "
-        "FROM a WINDOW w AS (ORDER BY x) ORDER BY id",
+        "FROM a WINDOW w AS (ORDER BY x NULLS FIRST) ORDER BY id",
         "SELECT count(*) OVER (PARTITION BY s ORDER BY id RANGE BETWEEN 3 PRECEDING AND UNBOUNDED FOLLOWING "
         "EXCLUDE CURRENT ROW) FROM a ORDER BY id",
-        "SELECT s, 100 * sum(id) / sum(sum(id)) OVER () FROM a GROUP BY s ORDER BY s",
+        "SELECT s, 100 * sum(id) / sum(sum(id)) OVER () FROM a GROUP BY s ORDER BY s NULLS LAST",
         "SELECT * FROM (SELECT id, row_number() OVER (ORDER BY id) FROM a LIMIT 9) WHERE id = 3",
         "SELECT a.id, b.id FROM a, b WHERE a.id / b.x > 1 AND b.x <> 0 ORDER BY 1, 2",
         "SELECT id FROM (SELECT * FROM b) WHERE id / x > 0 AND x <> 0",
@@ -171,8 +174,8 @@ def test_explain_shows_what_is_pushed_down(store, query, scans):
     "items",
     [
         "*",
-        "i / n, i % n, i + i, i * i, -i, abs(i), i * 0.1, f / n, f % 2, g * g, -g, abs(f), "
-        "f * 1e308, NULL / i",
+        "i / n, i % n, i::bigint + i, i::bigint * i, -i, abs(i), i * 0.1, f / n, f % 2, g * g, -g, abs(f), "
+        "f * 1e290, NULL / i",
         "m + i, m * m, m - 0.005, m / 3, m % 0.7, -m, m * f, 0.1 + 0.2, abs(m), g / 2, g % 2, sign(g)",
         "round(f), round(m, 1), round(n, -1), trunc(f, 2), floor(m), ceil(i), sqrt(abs(f)), power(i, 2)",
         "n = f, n > f, m = f, m < n, g = 0.1, g > f, g = g, i = g, m = 9.99, n > 9007199254740992e0, f = 0",
@@ -212,29 +215,30 @@ def test_aggregates_have_the_types_of_the_storage_engine(store):
 
 @pytest.mark.parametrize("name", "infgmsydt")
 def test_values_of_every_type_are_parameters_and_join_keys(store, name):
-    values = store.sql(f"SELECT {name} FROM v WHERE id < 5 ORDER BY id").column(name)
+    ids = [0, 1, 2, 3] if name == "s" else [0, 1, 2, 3, 4]  # A string parameter cannot contain NUL.
+    values = store.sql(f"SELECT {name} FROM v WHERE id IN ? ORDER BY id", (ids,)).column(name)
     query = f"SELECT q.id FROM v p JOIN v q USING ({name}) WHERE p.{name} "
 
     assert store.sql(query + "= :v", {"v": values[0]}).rows() == [(0,)]
-    assert store.sql(query + "IN ? ORDER BY 1 LIMIT ?", (values * 9, 9)).column("id") == [0, 1, 2, 3, 4]
+    assert store.sql(query + "IN ? ORDER BY 1 LIMIT ?", (values * 9, 9)).column("id") == ids
 
 
 @pytest.mark.parametrize(
     ("query", "rows"),
     [
-        ("SELECT DISTINCT ON (s) id FROM a ORDER BY s, id DESC", [(3,), (4,), (2,)]),
+        ("SELECT DISTINCT ON (s) id FROM a ORDER BY s, id DESC", [(4,), (2,), (3,)]),
         (
             "SELECT s, grouping(s), count(*) FROM c GROUP BY ROLLUP (s) ORDER BY 3",
             [("p", 0, 1), ("q", 0, 2), (None, 1, 3)],
         ),
         ("SELECT c.s, count(*) FROM c, a GROUP BY ALL ORDER BY 1", [("p", 4), ("q", 8)]),
-        ("SELECT id FROM a QUALIFY row_number() OVER (ORDER BY x DESC) = 1", [(4,)]),
+        ("SELECT id FROM a QUALIFY row_number() OVER (ORDER BY x DESC NULLS LAST) = 1", [(4,)]),
         ("SELECT id FROM a WHERE id > ALL (SELECT id FROM c) AND id = ANY (SELECT id FROM b)", [(4,)]),
         (
             "SELECT n FROM c, LATERAL (SELECT count(*) n FROM a WHERE id < c.id) q ORDER BY 1",
             [(0,), (1,), (2,)],
         ),
-        ("SELECT string_agg(id, '-' ORDER BY x), median(id), arg_max(s, id) FROM a", [("2-3-1-4", 2.5, "p")]),
+        ("SELECT string_agg(id, '-' ORDER BY x), median(id), arg_max(s, id) FROM a", [("3-1-4-2", 2.5, "p")]),
         (
             "SELECT percentile_disc(0.25) WITHIN GROUP (ORDER BY id DESC), var_pop(id), every(x > 0) FROM a",
             [(4, 1.25, False)],
@@ -269,23 +273,22 @@ def test_queries_beyond_sqlite(store, query, rows):
         ),
         *(
             (f"SELECT {x} FROM v, a", ReadFailedError, "overflow")
-            for x in ("n * n", "sum(n * 1000)", "m * m * m", "n::int")
+            for x in ("n * n", "sum(n * 2000)", "i * i", "n::int")
         ),
         ("SELECT v.s::int FROM v, a", ReadFailedError, "invalid conversion"),
         ("SELECT (SELECT id FROM a)", ReadFailedError, "more than one row"),
         ("SELECT b.s, count(*) FROM a, b GROUP BY a.id", StatementError, '"s" must appear in the GROUP BY'),
         ("SELECT 1 FROM a, b WHERE count(*) > 1", StatementError, "aggregate"),
-        ("SELECT x FROM a, b", SqlError, "'x' is ambiguous"),
-        ("SELECT z.x FROM a, b", SqlError, "no table or alias 'z'"),
-        ("SELECT a.idd FROM a, b", UnknownColumnError, "did you mean 'id'"),
+        ("SELECT x FROM a, b", SqlError, '"x" is ambiguous'),
+        ("SELECT z.x FROM a, b", SqlError, 'FROM-clause entry for table "z"'),
+        ("SELECT a.idd FROM a, b", UnknownColumnError, "Did you mean 'id'"),
         ("SELECT 1 FROM a, missing", UnknownTableError, "missing"),
-        ("SELECT 1 FROM a JOIN b ON a.x = b.s", TypeMismatchError, "cannot compare"),
-        ("SELECT x FROM a UNION SELECT s FROM b", TypeMismatchError, "UNION cannot combine"),
-        ("SELECT 1 IN (SELECT * FROM a)", SqlError, "1 column"),
+        ("SELECT 1 FROM a JOIN b ON a.x = b.s", TypeMismatchError, "does not exist: integer = text"),
+        ("SELECT x FROM a UNION SELECT s FROM b", TypeMismatchError, "UNION types integer and text"),
+        ("SELECT 1 IN (SELECT * FROM a)", SqlError, "too many columns"),
         ("SELECT rank() FROM a", SqlError, "OVER"),
         ("SELECT 1 FROM a, b LIMIT -1", SqlError, "non-negative"),
         ("SELECT 1 FROM a ASOF JOIN b ON a.x > b.x", NotSupportedError, "ASOF"),
-        ("SELECT 1 FROM a, b ORDER BY 1 FETCH FIRST 1 ROWS WITH TIES", NotSupportedError, "WITH TIES"),
         ("SELECT x FROM a UNION BY NAME SELECT x FROM b", SqlError, "BY"),
     ],
 )

@@ -10,14 +10,13 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from tests.scale import quick_cases
 
 N = 200
 
 
-@pytest.fixture(params=["crescando", "postgres"])
-def store(request):
-    with crescando.open(dialect=request.param) as store:
+@pytest.fixture
+def store():
+    with crescando.open() as store:
         store.sql(
             "CREATE TABLE t (id integer PRIMARY KEY, u uuid DEFAULT gen_random_uuid(), "
             "v uuid DEFAULT gen_random_uuid(), x float8 DEFAULT random())"
@@ -47,7 +46,6 @@ def test_every_kind_of_insert_draws_the_defaults(store):
     assert len(drawn(store)) == 3 * (N + 30)
 
 
-@quick_cases(every=2)
 def test_each_update_draws_anew(store):
     seen = drawn(store)
     upsert = "INSERT INTO t (id) SELECT id FROM t WHERE true ON CONFLICT (id) DO UPDATE"

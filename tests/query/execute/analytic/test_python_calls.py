@@ -128,7 +128,7 @@ def calls_per_row():
     ):
         threading.setprofile(calls)
         try:
-            with crescando.open(dialect="postgres", timeout_s=120) as store:
+            with crescando.open(timeout_s=120) as store:
                 for name, n_rows in {"warm": 3, "few": FEW, "many": MANY}.items():
                     store.sql(f"CREATE TABLE {name} ({COLUMNS})")
                     store.table(name).insert(rows(n_rows)).result()

@@ -21,7 +21,7 @@ def test_sums_by_group(spellings):
     rng, ids = Random(1), range(400)
     numbers = rng.choices([*map(Decimal, spellings), None, None], k=len(ids))
     floats = [rng.uniform(-1, 1) * 10.0 ** rng.randint(-5, 17) for _ in ids]
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric, f float8)")
         store.table("t").insert({"id": list(ids), "n": numbers, "f": floats}).result()
         sums = "SELECT sum(n), sum(DISTINCT n), sum(f) FROM t"
@@ -37,7 +37,7 @@ def test_sums_by_group(spellings):
 
 
 def test_comparisons_and_running_sums_with_nan():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric)")
         numbers = [None, *map(Decimal, [*ORDINARY, "1.5000001", "NaN"])]
         store.table("t").insert({"id": list(range(len(numbers))), "n": numbers}).result()

@@ -148,7 +148,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
     async def gather(numbers):
         return await asyncio.gather(*(store.sql_nowait(sql.format(n)) for n in numbers))
 
-    asyncio.run(gather([-1, -2]))
+    asyncio.run(gather([98, 99]))
     while scheduler.JoinScheduler.of(store._dispatcher)._lanes:
         time.sleep(0.01)
     monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
@@ -168,7 +168,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
     "query",
     [
         "SELECT sum(100 / n) FROM f JOIN d USING (k) WHERE w < {}",
-        "SELECT sum(n * 92233720368547758) FROM f JOIN d USING (k) WHERE w < {}",
+        "SELECT sum(n * 922337203685477580) FROM f JOIN d USING (k) WHERE w < {}",
         "SELECT count(*) FROM f JOIN d USING (k) WHERE tag = {}",
         "SELECT sum(tag) FROM f JOIN d USING (k) WHERE w = {}",
         "SELECT id FROM f JOIN d USING (k) WHERE w = {}",
@@ -241,12 +241,14 @@ def test_equal_strings_of_a_large_dictionary_form_one_group(store):
 
 def test_table_sizes_choose_the_driving_table(store, monkeypatch):
     def path():
-        return store.sql("EXPLAIN SELECT count(*) FROM d JOIN f USING (k) WHERE w > 1").column("plan")[:3]
+        return store.sql("EXPLAIN SELECT count(*) FROM d JOIN f USING (k) WHERE w > 1").column("QUERY PLAN")[
+            :3
+        ]
 
     assert path() == [
         "Shared join at one log position (native, shared scan)",
         "  Aggregate f",
-        "    Inner join d on col('f.k') == col('d.k') where d.w > 1",
+        "    Inner join d on f.k = d.k where d.w > 1",
     ]
     store.table("d").insert([(n, 3, "c", 0) for n in range(3, 300)]).result()
     assert path()[1] == "  Aggregate d where d.w > 1"

@@ -99,7 +99,8 @@ def pair(request):
 
 
 def ordered(rows):
-    return sorted(map(repr, rows))
+    """Sums are decimals in the store and integers in DuckDB, which print alike."""
+    return sorted(tuple(map(str, row)) for row in rows)
 
 
 @quick_cases("*numba*", "*-[05]-numpy")

@@ -130,9 +130,7 @@ class Database(ExitStack):
             self._observing_bindings(),
         ):
             self.enter_context(each)
-        self.store = self.enter_context(
-            crescando.open(spec=self._spec, dialect="postgres", timeout_s=TIMEOUT_S)
-        )
+        self.store = self.enter_context(crescando.open(spec=self._spec, timeout_s=TIMEOUT_S))
 
     def create_tables(self):
         for name in TABLES:
