@@ -1,6 +1,5 @@
 """Queries and views in the store's grammar, in which the catalog keeps views, checks and defaults."""
 
-from crescando.query.dialects import NATIVE
 from crescando.query.execute.plans import PlanContext
 from crescando.query.views import define_view
 from crescando.sql.parser import parse
@@ -8,7 +7,7 @@ from crescando.sql.parser import parse
 
 def stored_sql(session, text, params=()):
     """Return the result of a query as a stored view would have it."""
-    return session._executors.of(NATIVE).run(text, params, None)
+    return session._executors.run_generated(text, params, None)
 
 
 def stored_view(session, name, query):

@@ -168,9 +168,7 @@ class Interpreter:
 
     @property
     def _executor(self) -> PostgresExecutor:
-        executor = self.session._executors.of("postgres")
-        assert isinstance(executor, PostgresExecutor)
-        return executor
+        return self.session._executors.sql()
 
     def _run(self, statement: str) -> Any:
         if SKIPPED.fullmatch(statement) or (self._is_pg_dump and OWNER_CHANGE.fullmatch(statement)):

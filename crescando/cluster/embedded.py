@@ -41,7 +41,6 @@ from crescando.durability.local_disk import LocalSource
 from crescando.durability.lock import excluding_writers, in_use, is_shared
 from crescando.durability.recovery import Recovery
 from crescando.errors import CrescandoError, DeadlineError, SpecError
-from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
@@ -529,7 +528,6 @@ def open(  # Shadows the built-in, like `gzip.open`.
     seed: int | None = None,
     timeout_s: float = 30.0,
     atomic_statements: bool = True,
-    dialect: str = "postgres",
     reuse: bool | None = None,
     shared: bool = False,
     read_only: bool = False,
@@ -562,8 +560,6 @@ def open(  # Shadows the built-in, like `gzip.open`.
     atomic_statements : bool
         Whether a write that fails on one row changes nothing. With False, a write outside a transaction
         skips the rows on which it fails, unless its table has constraints.
-    dialect : {"crescando", "postgres"}
-        The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
     reuse : bool, optional
         Whether the store keeps the partial results of grouping scans for later queries, as it does by
         default. Overrides `spec`.
@@ -599,7 +595,6 @@ def open(  # Shadows the built-in, like `gzip.open`.
     leave_fork_server()
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
     checked_atomic(atomic_statements)
-    checked_dialect(dialect)
     if spec is not None and not isinstance(spec, ClusterSpec):
         raise SpecError(f"spec must be a ClusterSpec, not {type(spec).__name__}")
     if spec is None:
@@ -643,7 +638,6 @@ def open(  # Shadows the built-in, like `gzip.open`.
         serve=cluster.serve,
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
-        dialect=dialect,
         read_only=read_only,
     )
     if not shared:

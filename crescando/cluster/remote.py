@@ -58,7 +58,6 @@ from crescando.protocol.discovery import (
     is_transient,
     node_of,
 )
-from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.single_run import SingleRunClient
@@ -546,7 +545,6 @@ def connect(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = True,
-    dialect: str = "postgres",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster, or to the store that serves a data directory.
 
@@ -571,8 +569,6 @@ def connect(
     atomic_statements : bool
         Whether a write that fails on one row changes nothing. With False, a write outside a transaction
         skips the rows on which it fails, unless its table has constraints.
-    dialect : {"crescando", "postgres"}
-        The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
 
     Returns
     -------
@@ -609,7 +605,6 @@ def connect(
     if tls is None:
         raise SpecError("a cluster URL needs tls, the client's credentials file or its directory")
     checked_atomic(atomic_statements)
-    checked_dialect(dialect)
     load_linked()  # A client merges results and encodes loads with them.
     cluster = RemoteCluster(
         entries,
@@ -619,7 +614,7 @@ def connect(
         connect_s=checked_timeout(connect_s, CONNECT_S),
         timeout_s=checked_timeout(timeout_s, TIMEOUT_S_DEFAULT),
     )
-    return _store_of(cluster, timeout_s=timeout_s, atomic_statements=atomic_statements, dialect=dialect)
+    return _store_of(cluster, timeout_s=timeout_s, atomic_statements=atomic_statements)
 
 
 def connect_operator(
@@ -662,7 +657,6 @@ async def connect_async(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = True,
-    dialect: str = "postgres",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""
     opening = partial(
@@ -674,7 +668,6 @@ async def connect_async(
         connect_s=connect_s,
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
-        dialect=dialect,
     )
     return await in_thread(opening)
 

@@ -19,7 +19,6 @@ from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.engine import paging
 from crescando.expressions.binder.template import Params
-from crescando.query import dialects
 from crescando.query.executor import UnbatchableError
 from crescando.query.postgres.executor import PostgresExecutor, command_of
 from crescando.schema import DataType
@@ -314,7 +313,7 @@ def _release_later(session: Session, shared: stores.SharedStore | None) -> None:
 
 def executor_of(scope: Any) -> PostgresExecutor:
     """Return the executor of a session or a transaction."""
-    return cast("PostgresExecutor", scope._executors.of(dialects.POSTGRES))
+    return cast("PostgresExecutor", scope._executors.sql())
 
 
 def _control(sql: str) -> Control | None:

@@ -37,7 +37,6 @@ from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
-from crescando.query.dialects import NATIVE
 from crescando.schema import DataType, TableSchema
 from crescando.session.store import Session
 
@@ -162,7 +161,7 @@ def _stream_of(store: Session, table: str | Table | AnswerStream) -> AnswerStrea
         return store.stream(f"SELECT * FROM {quoted(source.namespace.schema)}.{quoted(source.local_name)}")
     # The internal form takes a stored name of any database, and returns the values in their stored types.
     name = table.name if isinstance(table, Table) else source.name if source else table
-    return store._executors.stream(NATIVE, f"SELECT * FROM {quoted(name)}", (), None)
+    return store._executors.stream_generated(f"SELECT * FROM {quoted(name)}", (), None)
 
 
 def _needs_scale(store: Session, table: object, stream: AnswerStream, format: str) -> bool:

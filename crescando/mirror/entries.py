@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -42,12 +42,8 @@ from crescando.mirror.state import State, StateRow
 from crescando.mirror.successors import former_sources, reunited
 from crescando.protocol.requests import Request
 from crescando.query.ddl.user_types import with_type_replaced
-from crescando.query.dialects import POSTGRES
 from crescando.schema import ColumnDef, TableSchema, sources_of
 from crescando.session.store import Session
-
-if TYPE_CHECKING:
-    from crescando.query.postgres.executor import PostgresExecutor
 
 
 class Change(NamedTuple):
@@ -75,8 +71,8 @@ class Described(NamedTuple):
 
 
 def define_view(session: Session, statement: str) -> TableSchema:
-    """Return the entry that a CREATE VIEW in PostgreSQL's dialect would add in a session."""
-    return cast("PostgresExecutor", session._executors.of(POSTGRES)).define_view(statement)
+    """Return the entry that a CREATE VIEW would add in a session."""
+    return session._executors.sql().define_view(statement)
 
 
 class ArrivingView(NamedTuple):

@@ -340,6 +340,12 @@ class Executor:
         run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
+    def run_generated(
+        self, query: str, params: Params, timeout_s: float | None, *, may_stream: bool = False
+    ) -> Any:
+        """Execute a query in the store's grammar. `StatementRun` describes `may_stream`."""
+        return self.run(query, params, timeout_s, may_stream=may_stream)
+
     def run_control(self, control: Control, params: Params, timeout_s: float | None) -> Any:
         """Execute a statement that controls a transaction."""
         run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.common.signals import refuse_reentry
-from crescando.query.dialects import POSTGRES
 
 if TYPE_CHECKING:
+    from crescando.client.data.answer import Answer
     from crescando.client.execution.answer_stream import AnswerStream
     from crescando.expressions.binder.template import Params
     from crescando.query.executor import Executor
@@ -16,36 +16,54 @@ if TYPE_CHECKING:
 
 
 class Executors:
-    """The executors of one dispatcher. All dialects share the queue and the transaction of `native`."""
+    """The executors of one dispatcher.
+
+    Attributes
+    ----------
+    core : Executor or None
+        Runs the translated statements, and has the queue and the transaction. None before the first use.
+    """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
-        self.native: Executor | None = None
-        self._postgres: PostgresExecutor | None = None
+        self.core: Executor | None = None
+        self._sql: PostgresExecutor | None = None
 
-    def of(self, dialect: str) -> Executor | PostgresExecutor:
-        """Return the executor of a dialect."""
-        refuse_reentry()
-        native = self.native or self._new_native()
-        if dialect != POSTGRES:
-            return native
-        if self._postgres is None:
+    def sql(self) -> PostgresExecutor:
+        """Return the executor of SQL statements."""
+        core = self.require_core()
+        if self._sql is None:
             from crescando.query.postgres.executor import PostgresExecutor
 
-            self._postgres = PostgresExecutor(native)
-        return self._postgres
+            self._sql = PostgresExecutor(core)
+        return self._sql
 
-    def stream(self, dialect: str, text: str, params: Params, timeout_s: float | None) -> AnswerStream:
+    def stream(self, text: str, params: Params, timeout_s: float | None) -> AnswerStream:
         """Execute a query; see `Session.stream`."""
-        from crescando.client.execution.answer_stream import AnswerStream
+        return _as_stream(self.sql().run(text, params, timeout_s, may_stream=True, may_write=False))
 
-        result = self.of(dialect).run(text, params, timeout_s, may_stream=True, may_write=False)
-        return result if isinstance(result, AnswerStream) else AnswerStream.of(result)
+    def run_generated(self, query: str, params: Params, timeout_s: float | None) -> Answer:
+        """Execute a query in the store's grammar, which has stored names and returns the stored types."""
+        answer: Answer = self.require_core().run_generated(query, params, timeout_s)
+        return answer
 
-    def _new_native(self) -> Executor:
-        from crescando.query.executor import Executor
+    def stream_generated(self, query: str, params: Params, timeout_s: float | None) -> AnswerStream:
+        """Like `run_generated`, but return the pages of the result."""
+        return _as_stream(self.require_core().run_generated(query, params, timeout_s, may_stream=True))
 
-        self._dispatcher.home.check_usable()
-        with self._dispatcher.lock:
-            self.native = self.native or Executor(self._dispatcher)
-            return self.native
+    def require_core(self) -> Executor:
+        """Return `core`, after creating it if necessary."""
+        refuse_reentry()
+        if self.core is None:
+            from crescando.query.executor import Executor
+
+            self._dispatcher.home.check_usable()
+            with self._dispatcher.lock:
+                self.core = self.core or Executor(self._dispatcher)
+        return self.core
+
+
+def _as_stream(result: Answer | AnswerStream) -> AnswerStream:
+    from crescando.client.execution.answer_stream import AnswerStream
+
+    return result if isinstance(result, AnswerStream) else AnswerStream.of(result)

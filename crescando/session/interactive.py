@@ -32,10 +32,8 @@ class SerializableTransaction:
     raises it. A ``with`` or ``async with`` block commits, or rolls back after an exception.
     """
 
-    def __init__(
-        self, dispatcher: TransactionDispatcher, find: Callable[[str], Table], dialect: str = "postgres"
-    ) -> None:
-        self._dispatcher, self._find, self._dialect = dispatcher, find, dialect
+    def __init__(self, dispatcher: TransactionDispatcher, find: Callable[[str], Table]) -> None:
+        self._dispatcher, self._find = dispatcher, find
         self._executors = Executors(dispatcher)
         self._n_savepoints = 0
 
@@ -48,31 +46,31 @@ class SerializableTransaction:
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute a statement in this transaction; see `Session.sql`."""
-        result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
+        result: SqlResult = self._executors.sql().run(text, params, timeout_s)
         return result
 
     def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
         """Execute a query in this transaction, and return the pages of its result; see `Session.stream`."""
-        return self._executors.stream(self._dialect, text, params, timeout_s)
+        return self._executors.stream(text, params, timeout_s)
 
     def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
         """Like `sql`, but return a handle that can be awaited."""
-        handle: SqlHandle = self._executors.of(self._dialect).submit(text, params)
+        handle: SqlHandle = self._executors.sql().submit(text, params)
         return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""
         sets = statement_sets(text, params_list)
-        return self._executors.of(self._dialect).run_many(text, sets, timeout_s)
+        return self._executors.sql().run_many(text, sets, timeout_s)
 
     def stage(
         self, table: str, columns: Sequence[str] | None = None, *, check: Callable[[], None] = lambda: None
     ) -> tuple[Load, StagedPart] | None:
         """Begin a bulk load that belongs to this transaction, and return it with its only part.
 
-        Return None unless the transaction has created the table in PostgreSQL's dialect, without deferrable
-        constraints. Commit or abort the load before the next statement. `check` is called while it waits
-        for a referenced table, and may raise.
+        Return None unless the transaction has created the table, without deferrable constraints. Commit or
+        abort the load before the next statement. `check` is called while it waits for a referenced table,
+        and may raise.
         """
         schema, draft = self._dispatcher.schema(table), self._dispatcher.draft
         if not (draft and self._dispatcher.can_load(schema, may_copy=draft.catalog.is_new(schema.shared_id))):

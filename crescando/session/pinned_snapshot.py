@@ -13,7 +13,6 @@ from crescando.client.table import Table
 from crescando.errors import PluginError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinReplicas
-from crescando.query.dialects import NATIVE
 from crescando.schema import TableSchema
 from crescando.session.executors import Executors
 
@@ -31,14 +30,12 @@ class Pinned(pin.Pinned):
         Identifies the snapshot to `Session.read_pinned` in any session or process.
     """
 
-    _dialect = NATIVE
     _entries: tuple[TableSchema, ...] = ()
     """The databases, schemas and types that existed when it was taken; SQL needs them to resolve names."""
 
     @classmethod
-    def _of(cls, pinned: pin.Pinned, dialect: str) -> Pinned:
+    def _of(cls, pinned: pin.Pinned) -> Pinned:
         made = cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
-        made._dialect = dialect
         made._entries = tuple(each for each in pinned._dispatcher.catalog().values() if each.kind in _NAMING)
         return made
 
@@ -65,21 +62,12 @@ class Pinned(pin.Pinned):
         SnapshotExpiredError
             If the snapshot has expired or is closed.
         """
-        answer: Answer = self._executors.of(self._dialect).run(text, params, timeout_s)
+        answer: Answer = self._executors.sql().run(text, params, timeout_s)
         return answer
 
     def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
         """Execute a query on the snapshot, and return the pages of its result; see `Session.stream`."""
-        return self._executors.stream(self._dialect, text, params, timeout_s)
-
-    def _run_stored(self, query: str, params: Params, timeout_s: float | None) -> Answer:
-        """Like `sql`, for a generated query in the store's grammar."""
-        answer: Answer = self._executors.of(NATIVE).run(query, params, timeout_s)
-        return answer
-
-    def _stream_stored(self, query: str, params: Params, timeout_s: float | None) -> AnswerStream:
-        """Like `stream`, for a generated query in the store's grammar."""
-        return self._executors.stream(NATIVE, query, params, timeout_s)
+        return self._executors.stream(text, params, timeout_s)
 
     @cached_property
     def _executors(self) -> Executors:

@@ -46,9 +46,9 @@ from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.query.dialects import NATIVE, VisibleSchemas, checked_dialect
 from crescando.query.view_changes import following_views
 from crescando.query.views import is_readable
+from crescando.query.visible_schemas import VisibleSchemas
 from crescando.registry import Choice
 from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.executors import Executors
@@ -136,7 +136,6 @@ class Session:
         timeout_s: float = TIMEOUT_S_DEFAULT,
         *,
         atomic_statements: bool = True,
-        dialect: str = "postgres",
         read_only: bool = False,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
@@ -146,10 +145,10 @@ class Session:
         dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
         dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)
-        self._open(dispatcher, name, atomic_statements, dialect)
+        self._open(dispatcher, name, atomic_statements)
 
-    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool, dialect: str) -> None:
-        self._dispatcher, self._dialect = dispatcher, checked_dialect(dialect)
+    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool) -> None:
+        self._dispatcher = dispatcher
         dispatcher.atomic_statements = atomic_statements
         dispatcher.order = SessionOrder(dispatcher)
         self.name = name
@@ -164,7 +163,6 @@ class Session:
         timeout_s: float | None = None,
         read_only: bool = False,
         atomic_statements: bool = True,
-        dialect: str | None = None,
         sequential: bool = False,
         execution: str = "auto",
     ) -> Session:
@@ -185,8 +183,6 @@ class Session:
             Whether writes, loads and DDL raise `ReadOnlyError`. Subsessions of such a session inherit this.
         atomic_statements : bool
             Whether a write that fails changes nothing; see `crescando.open`.
-        dialect : {"crescando", "postgres"}, optional
-            Its SQL dialect. Defaults to this session's.
         sequential : bool
             Whether the caller promises to await each statement before it submits the next. Reads by key can
             then bypass the log in an event loop too, and deadlocks through its advisory locks are found.
@@ -210,9 +206,7 @@ class Session:
             self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s), execution
         )
         dispatcher.party = Party() if sequential else None
-        opened = _Subsession(
-            self, dispatcher, checked_atomic(atomic_statements), checked_dialect(dialect, self._dialect)
-        )
+        opened = _Subsession(self, dispatcher, checked_atomic(atomic_statements))
         with self._dispatcher.lock:
             self._dispatcher.check_usable()
             self._subsessions.add(opened)
@@ -267,7 +261,7 @@ class Session:
             A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE. Between BEGIN
             and COMMIT or ROLLBACK, all SQL statements of the session form one transaction.
         params : sequence or mapping
-            Values for ``?`` or ``$1``, or for ``:name``. PostgreSQL's `dialect` has only ``$1``.
+            Values for ``?`` or ``$1``, or for ``:name``.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 
@@ -296,7 +290,7 @@ class Session:
         2
         [(1,)]
         """
-        result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
+        result: SqlResult = self._executors.sql().run(text, params, timeout_s)
         return result
 
     def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
@@ -328,7 +322,7 @@ class Session:
         ...         [page.rows() for page in pages]
         [[(1,)]]
         """
-        return self._executors.stream(self._dialect, text, params, timeout_s)
+        return self._executors.stream(text, params, timeout_s)
 
     def arrow_reader(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
         """Like `stream`, but return a ``pyarrow.RecordBatchReader``; see `AnswerStream.to_arrow_reader`."""
@@ -346,17 +340,15 @@ class Session:
         `planned_for`. The statement then runs only on exactly those. Otherwise it has no effect and raises
         `TableChangedError`, after which `schemas` has the new definitions.
         """
-        handle: SqlHandle = self._executors.of(self._dialect).submit(text, params, planned_for)
+        handle: SqlHandle = self._executors.sql().submit(text, params, planned_for)
         return handle
 
     def sql_runner(self) -> SqlRunner:
-        """Return the interface through which a protocol server runs statements of the store's own dialect.
+        """Return the interface through which a protocol server runs the statements that it translates.
 
         It shares the transaction and the order of `sql_nowait`, and costs less per statement.
         """
-        self._executors.of(NATIVE)
-        assert self._executors.native is not None
-        return self._executors.native
+        return self._executors.require_core()
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected.
@@ -367,7 +359,7 @@ class Session:
         from crescando.client.data.parameter_sets import statement_sets
 
         sets = statement_sets(text, params_list)
-        return self._executors.of(self._dialect).run_many(text, sets, timeout_s)
+        return self._executors.sql().run_many(text, sets, timeout_s)
 
     def describe(
         self,
@@ -400,12 +392,12 @@ class Session:
         >>> [each.value for each in described.parameters], [each.name for each in described.columns]
         (['int64'], ['name'])
         """
-        return self._executors.of(self._dialect).describe(text, parameter_types)
+        return self._executors.sql().describe(text, parameter_types)
 
     @property
     def in_transaction(self) -> bool:
         """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
-        return self._executors.native is not None and self._executors.native.transaction is not None
+        return self._executors.core is not None and self._executors.core.transaction is not None
 
     @property
     def current_transaction(self) -> SerializableTransaction | None:
@@ -415,22 +407,17 @@ class Session:
         """
         from crescando.session.interactive import SerializableTransaction
 
-        opened = None if self._executors.native is None else self._executors.native.transaction
-        return None if opened is None else SerializableTransaction(opened, self.table, self._dialect)
+        opened = None if self._executors.core is None else self._executors.core.transaction
+        return None if opened is None else SerializableTransaction(opened, self.table)
 
     @property
     def atomic_statements(self) -> bool:
         """Whether a write that fails changes nothing, even outside a transaction."""
         return self._dispatcher.atomic_statements
 
-    @property
-    def dialect(self) -> str:
-        """The dialect of the session's SQL statements: ``"crescando"`` or ``"postgres"``."""
-        return self._dialect
-
     def _drain_sql(self, end_s: float) -> None:
-        if self._executors.native is not None:
-            self._executors.native.close(max(0.0, end_s - time.monotonic()))
+        if self._executors.core is not None:
+            self._executors.core.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
 
     def _close_subsessions(self, end_s: float) -> None:
@@ -498,8 +485,8 @@ class Session:
         has the definitions that the transaction sees. It may lack a change that another connection has just
         made; `schemas_nowait` does not. Other objects have entries too; see `TableSchema.kind`.
         """
-        native = self._executors.native
-        return self._visible.of((self._dispatcher if native is None else native.dispatcher).catalog())
+        core = self._executors.core
+        return self._visible.of((self._dispatcher if core is None else core.dispatcher).catalog())
 
     def placement_advice(self) -> list[Advice]:
         """Return the tables whose recent queries through this store would suit another partition key.
@@ -715,7 +702,7 @@ class Session:
         from crescando.session.interactive import SerializableTransaction
 
         def call(dispatcher: TransactionDispatcher) -> T:
-            value = function(SerializableTransaction(dispatcher, self.table, self._dialect))
+            value = function(SerializableTransaction(dispatcher, self.table))
             if inspect.iscoroutine(value):
                 value.close()
                 raise StatementError(
@@ -744,7 +731,7 @@ class Session:
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
         def call(dispatcher: TransactionDispatcher) -> Awaitable[T]:
-            value = function(SerializableTransaction(dispatcher, self.table, self._dialect))
+            value = function(SerializableTransaction(dispatcher, self.table))
             if not inspect.isawaitable(value):
                 raise StatementError("the function is not asynchronous; use run_transaction(function)")
             return value
@@ -782,7 +769,7 @@ class Session:
         dispatcher = TransactionDispatcher(
             self._dispatcher, seconds, None, Mode.of(isolation, read_only, locks)
         )
-        return SerializableTransaction(dispatcher, self.table, self._dialect)
+        return SerializableTransaction(dispatcher, self.table)
 
     def write_batch(self) -> WriteBatch:
         """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
@@ -1065,7 +1052,7 @@ class Session:
         """
         from crescando.session.pinned_snapshot import Pinned
 
-        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s), self._dialect)
+        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s))
 
     def read_pinned(
         self,
@@ -1199,8 +1186,8 @@ class Session:
     def _send_queued(self) -> None:
         for each in self._subsessions.copy():
             each._send_queued()
-        if self._executors.native is not None:
-            self._executors.native.wait_for_queue(None)
+        if self._executors.core is not None:
+            self._executors.core.wait_for_queue(None)
         self._dispatcher.order.drain(None)
 
     @property
@@ -1247,10 +1234,8 @@ class Session:
 class _Subsession(Session):
     """See `Session.subsession`."""
 
-    def __init__(
-        self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool, dialect: str
-    ) -> None:
-        self._open(dispatcher, parent.name, atomic_statements, dialect)
+    def __init__(self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool) -> None:
+        self._open(dispatcher, parent.name, atomic_statements)
         self._parent, self._visible = parent, parent._visible
 
     @ends_work
@@ -1304,7 +1289,6 @@ class Store[C](Session):
         serve: Callable[[str, Path | str | None], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         atomic_statements: bool = True,
-        dialect: str = "postgres",
         read_only: bool = False,
     ) -> None:
         # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
@@ -1314,7 +1298,6 @@ class Store[C](Session):
             "default",
             timeout_s,
             atomic_statements=atomic_statements,
-            dialect=dialect,
             read_only=read_only,
         )
         self._dispatcher.owner = self
@@ -1348,7 +1331,6 @@ class Store[C](Session):
         *,
         timeout_s: float | None = None,
         atomic_statements: bool | None = None,
-        dialect: str | None = None,
     ) -> Session:
         """Return the open session called `name`, opening it if necessary.
 
@@ -1360,19 +1342,16 @@ class Store[C](Session):
             The default timeout of a new session. Defaults to the store's.
         atomic_statements : bool, optional
             Whether a write that fails changes nothing. Defaults to the store's setting.
-        dialect : {"crescando", "postgres"}, optional
-            Its SQL dialect. Defaults to the store's.
 
         Raises
         ------
         ClosedError
             If the store is closed.
         SpecError
-            If the session is already open with another `dialect` or value of `atomic_statements`.
+            If the session is already open with another value of `atomic_statements`.
         """
         refuse_reentry()
         is_atomic = self.atomic_statements if atomic_statements is None else checked_atomic(atomic_statements)
-        chosen = checked_dialect(dialect, self._dialect)
         with self._sessions_lock:
             self._dispatcher.check_usable()
             found = self._sessions.get(name)
@@ -1383,16 +1362,10 @@ class Store[C](Session):
                     name,
                     seconds,
                     atomic_statements=is_atomic,
-                    dialect=chosen,
                     read_only=self._dispatcher.is_read_only,
                 )
                 found._dispatcher.owner = self
                 found._on_close = partial(self._forget, name, found)
-            elif dialect is not None and found.dialect != dialect:
-                raise SpecError(
-                    f"session {name!r} is already open with dialect={found.dialect!r}; "
-                    "close it or use another name"
-                )
             elif atomic_statements is not None and found.atomic_statements != is_atomic:
                 raise SpecError(
                     f"session {name!r} is already open with atomic_statements={found.atomic_statements}; "

@@ -98,14 +98,16 @@ class QueryPartition:
         snapshot = Snapshot.decode(self.snapshot)
         with snapshot.opened() as pinned:
             sql, params = self.selection.statement(self.relation)
-            return snapshot.clock.run(partial(pinned._run_stored, sql, params, snapshot.timeout_s))
+            return snapshot.clock.run(
+                partial(pinned._executors.run_generated, sql, params, snapshot.timeout_s)
+            )
 
     def pages(self) -> Generator[Answer]:
         """Run the query and yield its pages."""
         snapshot = Snapshot.decode(self.snapshot)
         with snapshot.opened() as pinned:
             sql, params = self.selection.statement(self.relation)
-            start = partial(pinned._stream_stored, sql, params, snapshot.timeout_s)
+            start = partial(pinned._executors.stream_generated, sql, params, snapshot.timeout_s)
             with snapshot.clock.run(start) as stream:
                 for page in stream:
                     yield page

@@ -369,7 +369,7 @@ class Writer:
         """Name the work that is left, without making a request that could set it going."""
         dispatcher = self.store._dispatcher
         backend = dispatcher.unordered.backend
-        executors = [each._executors.native for each in self._sessions if each._executors.native]
+        executors = [each._executors.core for each in self._sessions if each._executors.core]
         reserves = list(backend.reserves.by_key.values())
         found = {
             "statements": any(not x.done() for each in executors for x in [*each._queued, *each._commits]),

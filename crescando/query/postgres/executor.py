@@ -30,7 +30,6 @@ from crescando.expressions.binder.template import Params
 from crescando.query.ddl.statements import view_of
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
-from crescando.query.dialects import VisibleSchemas
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import (
@@ -47,6 +46,7 @@ from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
+from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import CLOCK, Clock

@@ -1,25 +1,11 @@
-"""The names of the SQL dialects, and the tables that their statements can see.
-
-Sessions import this module at start-up, so it loads no parser.
-"""
+"""The tables that statements can see. Sessions import this module at start-up, so it loads no parser."""
 
 from __future__ import annotations
 
 from collections import deque
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.errors import SpecError
 from crescando.types import HIDDEN
-
-NATIVE, POSTGRES = DIALECTS = "crescando", "postgres"
-
-
-def checked_dialect(dialect: object, default: str | None = None) -> str:
-    """Return the argument, or `default` for None; raise `SpecError` if it names no dialect."""
-    name = default if dialect is None else dialect
-    if not isinstance(name, str) or name not in DIALECTS:
-        raise SpecError(f"dialect must be {NATIVE!r} or {POSTGRES!r}, not {dialect!r:.200}")
-    return name
 
 
 class VisibleSchemas:
