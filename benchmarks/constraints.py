@@ -54,7 +54,7 @@ def measure(n_rows: int, code_type: str, storages: int, n_batches: int) -> dict[
         for name, (unique, references) in CLAUSES.items():
             store.sql(
                 f"CREATE TABLE {name} (id BIGINT PRIMARY KEY, code {code_type} {unique}, "
-                f"customer BIGINT {references}, total DOUBLE)"
+                f"customer BIGINT {references}, total FLOAT8)"
             )
             for start in range(0, n_rows, 50_000):
                 store.table(name).insert(orders(start, min(start + 50_000, n_rows), code_type)).result()

@@ -80,7 +80,7 @@ def measure(n_rows: int, n_reads: int) -> dict[tuple[str, bool], float]:
     random, times = Random(0), dict[tuple[str, bool], list[float]]()
     names = list(reads(random, n_rows))
     history = History(n_rows + n_reads * len(names))
-    with crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store:
+    with crescando.open(timeout_s=600, **without_reuse()) as store:
         store.sql("CREATE TABLE events (id bigint PRIMARY KEY, parent bigint, at timestamp, millis integer)")
         table = store.table("events")
         for start in range(0, n_rows, LOAD_ROWS):

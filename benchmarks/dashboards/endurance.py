@@ -113,7 +113,7 @@ class _Load:
 
 def measure(shop: Shop, n_clients: int, seconds: float) -> str:
     """Return the report."""
-    with crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store:
+    with crescando.open(timeout_s=600, **without_reuse()) as store:
         _load(store, shop)
         idle = f"The idle store takes {memory(os.getpid())['resident_mb']:,.0f} MB."
         progress(idle)

@@ -130,7 +130,7 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, Any]:
     for section in options.only:
         table = section if section in ("few", "many") else "hits"
         with (
-            crescando.open(dialect="postgres", timeout_s=600, **without_reuse()) as store,
+            crescando.open(timeout_s=600, **without_reuse()) as store,
             duckdb.connect() as link,
         ):
             progress(section)

@@ -43,10 +43,10 @@ def calls(query: Query, seed: int = 0, update: Query | None = None) -> Iterator[
 
 
 def check(sql: str, found: Sequence[Any], expected: Sequence[Any]) -> None:
-    """Raise an error unless two results have the same rows. DuckDB rounds float sums more often."""
+    """Raise an error unless two results have the same rows. DuckDB's means and quotients are floats."""
 
     def is_same(ours: Any, theirs: Any) -> bool:
-        is_float = isinstance(ours, float) and theirs is not None
+        is_float = isinstance(theirs, float) and ours is not None
         return math.isclose(ours, theirs, rel_tol=1e-9) if is_float else bool(ours == theirs)
 
     pairs = zip(

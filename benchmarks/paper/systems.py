@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import io
 import os
-import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +16,7 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from functools import cache, partial
+from functools import partial
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -68,10 +67,9 @@ _TYPES = {
 @contextmanager
 def crescando_cluster(rows: pa.Table) -> Iterator[Connect]:
     """Start three routers and three storage nodes. The clients are tasks that share one connection."""
-    own_dialect = cache(lambda sql: re.sub(r"\$\d+", "?", sql))
 
     async def execute(statement: Statement) -> Any:
-        result = await cluster.store.sql_nowait(own_dialect(statement.sql), statement.parameters)
+        result = await cluster.store.sql_nowait(statement.sql, statement.parameters)
         return result.affected if statement.is_update else result.rows()
 
     @asynccontextmanager

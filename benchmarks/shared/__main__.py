@@ -125,7 +125,7 @@ def measure(
     found: dict[str, Any] = {"rows": len(data.large), "kinds": {}, "answers": {}}
     clients_of = {kind: min(clients, 64) if kind in JOINS else clients for kind in kinds}
     with (
-        crescando.open(dialect=data.dialect, **without_reuse()) as store,
+        crescando.open(**without_reuse()) as store,
         duckdb.connect(config={"threads": 2}) as link,
     ):
         data.load(store)

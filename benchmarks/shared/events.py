@@ -1,4 +1,4 @@
-"""A table of web events with JSON, URLs, timestamps and an unsized numeric, in PostgreSQL's dialect."""
+"""A table of web events with JSON, URLs, timestamps and an unsized numeric."""
 
 import json
 import random
@@ -27,8 +27,6 @@ _PATTERNS = (
 
 class Events(Dataset):
     """Every document, URL and timestamp is nearly unique. Amounts are log-normal, in cents."""
-
-    dialect = "postgres"
 
     def calls(self, kind: str, seed: int = 0) -> Iterator[Call]:
         """Yield statements of a kind. The aggregates cover a random tenth to half of the accounts."""

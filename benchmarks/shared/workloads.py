@@ -45,7 +45,6 @@ class Dataset:
     name: str
     large: pa.Table
     small: pa.Table
-    dialect = "crescando"
 
     def calls(self, kind: str, seed: int = 0) -> Iterator[Call]:
         """Yield statements of a kind, or of the mixes ``mixed`` and ``mixed-updates``."""

@@ -36,7 +36,8 @@ def _value(result: Any) -> Any:
 
 def _encoded(**reply: Any) -> bytes:
     is_holder = store is not None and store.cluster.is_holder
-    return json.dumps({"pid": os.getpid(), "is_holder": is_holder, **reply}).encode()
+    # A sum of bigint is a Decimal.
+    return json.dumps({"pid": os.getpid(), "is_holder": is_holder, **reply}, default=int).encode()
 
 
 def _failure(error: CrescandoError) -> bytes:

@@ -28,6 +28,7 @@ def test_every_query_is_native_and_agrees_with_duckdb(tmp_path, monkeypatch, cap
 @pytest.mark.parametrize("wrong", [[], [(1, Decimal("2.51"))], [(1, None)], [(1, 2.5001)]])
 def test_a_wrong_answer_is_found(wrong):
     benchmark.check("", [(1, 2.5)], [(1, 2.5 + 1e-13)])
+    benchmark.check("", [(Decimal("0.33333333333333333333"),)], [(1 / 3,)])
     with pytest.raises(AssertionError, match="different answers"):
         benchmark.check("", wrong, [(1, 2.5)])
 

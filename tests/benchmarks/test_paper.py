@@ -45,7 +45,7 @@ def test_the_use_case_has_its_unindexed_share_and_checks_every_answer():
         result = await store.sql_nowait(statement.sql, statement.parameters)
         return result.affected if statement.is_update else result.rows()
 
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         create_tickets(store, rows)
         assert min(asyncio.run(clients.run(execute, stream, 64, 0.3))) > 0
         for fault, message in (

@@ -27,7 +27,7 @@ def _is_wide(n: int) -> bool:
 
 
 def migration(app: str, n: int) -> list[str]:
-    """Return the transaction, in PostgreSQL's dialect, that leads to version `n`; the first is 1."""
+    """Return the transaction that leads to version `n`; the first is 1."""
     items, old = f"{app}_items", n - 1
     if n == 1:
         change = [

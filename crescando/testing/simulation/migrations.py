@@ -56,7 +56,7 @@ class _MigrationRun(SessionRun):
 
     def _migrate(self, connection: SimulatedBackend) -> None:
         """Migrate until a migration that began after the faults has been checked."""
-        session, is_last = connection.session(lambda _: None, TIMEOUT_S, dialect="postgres"), False
+        session, is_last = connection.session(lambda _: None, TIMEOUT_S), False
         while not self._violations:
             # The commit of an earlier attempt or process may still arrive, and fail any statement.
             try:
