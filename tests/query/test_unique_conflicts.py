@@ -33,6 +33,13 @@ FORMS = [
 ]
 
 
+def updates_twice(text, proposed):
+    """Return whether the rows repeat the key of a DO UPDATE, which only SQLite accepts."""
+    keys = [(a,) if "(a)" in text else (b, c) for _, a, b, c, _ in proposed]
+    known = [each for each in keys if None not in each]
+    return "DO UPDATE" in text and len(set(known)) < len(known)
+
+
 @quick_cases(every=2)
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
 def test_random_statements_equal_sqlite(store, key):
@@ -49,6 +56,10 @@ def test_random_statements_equal_sqlite(store, key):
         proposed = [row() for _ in range(generator.randint(1, 4))]
         text = generator.choice(FORMS).format(", ".join(["(?, ?, ?, ?, ?)"] * len(proposed)))
         params = [value for each in proposed for value in each]
+        if updates_twice(text, proposed):
+            with pytest.raises(errors.SqlError, match="a second time"):
+                store.sql(text, params)
+            continue
         try:
             expected = peer.execute(f"{text} RETURNING id, n", params).fetchall()
         except sqlite3.IntegrityError:

@@ -425,6 +425,14 @@ GENERATED = {
 }
 
 
+def widened(outcome):
+    """A view stores the types of PostgreSQL, whereas a query computes an integer with 64 bits."""
+    if isinstance(outcome[1], str):
+        return outcome
+    names, types, rows = outcome
+    return names, [DataType.INT64 if each.is_integer else each for each in types], rows
+
+
 def test_merged_views_and_with_queries_equal_duckdb():
     definitions = {name: ("", query) for name, query in GENERATED.items()}
     with crescando.open(storages=scaled(1, 3)) as store, duckdb_runs() as duckdb:
@@ -453,10 +461,10 @@ def test_merged_views_and_with_queries_equal_duckdb():
                 store.sql(f"CREATE VIEW whole ({names}) AS {sql}")
                 views, sql = views | {"whole": (f"({names})", sql)}, "SELECT * FROM whole WHERE c0 = c0"
             written = f"{with_queries(views, sql)} {sql}"
-            expected = joins.outcome(lambda x=written: in_duckdb(store, f"WITH {x}"), is_ordered)
+            expected = widened(joins.outcome(lambda x=written: in_duckdb(store, f"WITH {x}"), is_ordered))
             for each in (sql, f"WITH {written}"):
                 duckdb.reset_mock()
-                found = joins.outcome(lambda x=each: store.sql(x), is_ordered)
+                found = widened(joins.outcome(lambda x=each: store.sql(x), is_ordered))
                 n_merged += not duckdb.called
                 # Which rows a failing expression meets depends on the plan.
                 assert found == expected or "division by zero" in (found[1], expected[1]), each
