@@ -62,7 +62,8 @@ def _joined(*parts: Node) -> Node:
 
 def is_known(name: str) -> bool:
     """Return whether a function is supported."""
-    return any(name in names for names in (rules.CALLS, OVERLOADS, _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES))
+    # `OVERLOADS` comes last, since a lookup in it imports all scalar functions.
+    return any(name in names for names in (rules.CALLS, _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES, OVERLOADS))
 
 
 def is_aggregate(name: str) -> bool:
