@@ -395,8 +395,6 @@ MISSING = [
     "ALTER TABLE flights DROP COLUMN IF EXISTS gate",
     "TRUNCATE depots",
     *(f"DROP {kind} {how} x" for kind in ("TABLE", "VIEW", "INDEX", "SCHEMA") for how in ("", "IF EXISTS")),
-]
-MISSING_IN_POSTGRES = [
     "SELECT CAST('a' AS mood)",
     "CREATE TABLE moods (id BIGINT PRIMARY KEY, m mood)",
     "DROP TYPE IF EXISTS mood",
@@ -409,13 +407,11 @@ MISSING_IN_POSTGRES = [
 def test_outage_is_never_reported_as_a_missing_object(new_site, how):
     site = new_site(timeout_s=0.3)
     store, wrong = site.store, {}
-    postgres = site.backend.session(lambda _: None, 0.3, dialect="postgres")
     with pytest.raises(UnknownTableError):
         site.sql(MISSING[0])
     for router in site.world.alive("router"):
         getattr(site.world.nodes[router], how)()
     calls = {x: lambda x=x: store.sql(x) for x in MISSING}
-    calls |= {f"{x};": lambda x=x: postgres.sql(x) for x in MISSING + MISSING_IN_POSTGRES}
     calls |= {
         "tables": store.tables,
         "table": lambda: store.table("depots"),

@@ -22,7 +22,7 @@ def sharing(path):
     """Yield a store with permanent objects, and the holder whose closing ends its temporary ones."""
     with (
         crescando.open(path, shared=True) as holder,
-        crescando.open(path, shared=True, dialect="postgres") as store,
+        crescando.open(path, shared=True) as store,
     ):
         for text in OBJECTS:
             store.sql(text.format(""))
@@ -81,7 +81,7 @@ def test_a_lost_name_is_refused(store, text):
 def test_other_names_and_sessions_are_unaffected(store, tmp_path):
     assert store.sql("SELECT * FROM dropped").rows() == []
     store.sql("DROP TABLE IF EXISTS alone")
-    with store.subsession(dialect="postgres") as other:
+    with store.subsession() as other:
         assert other.sql("SELECT count(*) FROM t").rows() == [(2,)]
     store.run_transaction(lambda tx: tx.sql("CREATE TABLE child (id serial REFERENCES public.t)"))
     store.sql("ALTER TABLE child ALTER id TYPE bigint")

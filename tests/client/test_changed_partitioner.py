@@ -75,7 +75,7 @@ def in_transaction(store):
 
 
 def with_ddl(store):
-    with store.subsession(dialect="postgres") as session:
+    with store.subsession() as session:
         session.sql("BEGIN")
         session.sql("ALTER TABLE t ADD note TEXT")
         session.sql("INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET value = excluded.value")

@@ -38,7 +38,7 @@ def test_a_retry_receives_the_original_lists(engine, execution, accepts_null):
     create_function("latest", latest, ["int64[]", "int64[]"], "int64", accepts_null=accepts_null)
     states = {n: [7, 2, n % 3] for n in range(N) if n != 20}
     call = "latest(p.states, '{50,0}')"
-    with crescando.open(dialect="postgres", engine=engine) as store:
+    with crescando.open(engine=engine) as store:
         store.sql("CREATE TABLE p (id int PRIMARY KEY, states bigint[])")
         store.table("p").insert([{"id": n, "states": states.get(n, [])} for n in range(N)]).result()
         store.sql("DELETE FROM p WHERE id = 20")  # A scan may still pass its list, on which the call fails.

@@ -47,18 +47,18 @@ QUERIES = [
 ]
 
 
-@pytest.mark.parametrize(("dialect", "n_rows"), [("crescando", 600), ("postgres", 40_000)])
+@pytest.mark.parametrize("n_rows", [600, 40_000])
 @pytest.mark.parametrize(
     "queries", [QUERIES, pytest.param(COMBINATIONS, marks=full_only)], ids=["plain", "combined"]
 )
-def test_guards_keep_rows_from_a_function(dialect, n_rows, queries):
+def test_guards_keep_rows_from_a_function(n_rows, queries):
     smallest = []
 
     def recording(x):
         smallest.append(x.min())
         return x
 
-    with own_functions(), crescando.open(dialect=dialect) as store:
+    with own_functions(), crescando.open() as store:
         crescando.create_function("pos", recording, ["float64"], "float64")
         crescando.create_function("whole", recording, ["int64"], "int64")
         store.sql("CREATE TABLE t (id bigint PRIMARY KEY, n bigint, x float8, fallback float8)")
@@ -78,7 +78,7 @@ def test_guards_keep_rows_from_a_function(dialect, n_rows, queries):
 
 def test_a_scan_cycle_applies_the_condition_first():
     smallest = []
-    with own_functions(), crescando.open(dialect="postgres") as store:
+    with own_functions(), crescando.open() as store:
         crescando.create_function("pos", lambda x: smallest.append(x.min()) or x, ["float64"], "float64")
         store.sql("CREATE TABLE t (id bigint PRIMARY KEY, x float8)")
         x = np.random.default_rng(1).normal(size=336_000)

@@ -145,7 +145,7 @@ def test_a_plan_that_is_cached_after_a_replacement_is_not_used(store):
 
 def test_a_translation_does_not_run_with_other_types():
     lookup = Executor._lookup
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         deploy(3)
         with (
             patch.object(Executor, "_lookup", lambda *given: deploy(2.5) and lookup(*given)),

@@ -17,11 +17,11 @@ VIEWS = {
 }
 
 
-@pytest.fixture(params=["crescando", "postgres"])
-def reopened(request, tmp_path):
+@pytest.fixture
+def reopened(tmp_path):
     @contextmanager
     def opened(returns=None, argument="float64"):
-        with own_functions(), crescando.open(tmp_path, dialect=request.param) as store:
+        with own_functions(), crescando.open(tmp_path) as store:
             if returns:
                 crescando.create_function("band", lambda x: (x / 7).astype(returns), [argument], returns)
             yield store

@@ -46,7 +46,7 @@ def test_only_the_write_of_its_own_session_fails_a_read():
 
 @pytest.mark.parametrize("locks", [False, True])
 def test_the_commit_of_another_session_fails_no_read(locks):
-    with crescando.open(storages=2, replication=2, dialect="postgres", timeout_s=120) as store:
+    with crescando.open(storages=2, replication=2, timeout_s=120) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY)")
         store.sql("CREATE TABLE log (id int PRIMARY KEY REFERENCES t)")
         store.sql("INSERT INTO t VALUES (1), (2)")

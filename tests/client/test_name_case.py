@@ -10,7 +10,7 @@ from crescando.errors import StatementError, TypeMismatchError, UnknownColumnErr
 
 @pytest.fixture(scope="module")
 def shared():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         yield opened
 
 

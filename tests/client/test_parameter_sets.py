@@ -46,10 +46,8 @@ def taken(store):
 @pytest.mark.parametrize("make", FRAMES.values(), ids=FRAMES)
 def test_a_square_frame_supplies_one_set_per_row(store, make):
     insert = "INSERT INTO t (id, n) VALUES ($1, $2)"
-    with store.subsession(dialect="postgres") as postgres:
-        for session in (store, postgres):
-            assert session.sql_many(insert, make(SQUARE)) == 2
-            assert taken(store) == ROWS
+    assert store.sql_many(insert, make(SQUARE)) == 2
+    assert taken(store) == ROWS
     store.run_transaction(lambda tx: tx.sql_many(insert, make(SQUARE)))
     assert taken(store) == ROWS
     connection = dbapi.connect(store, autocommit=True)
@@ -68,12 +66,10 @@ def test_named_parameters_match_columns_by_name(store, make):
 
 
 @pytest.mark.parametrize("make", [pd.DataFrame, pl.DataFrame, pa.table])
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_columns_keep_their_types_and_missing_values(store, make, dialect):
+def test_columns_keep_their_types_and_missing_values(store, make):
     at = dt.datetime(2031, 1, 2, 3, tzinfo=dt.UTC)
     frame = make({"id": [1, 2], "n": [5, None], "s": [None, "x"], "at": [at, None]})
-    with store.subsession(dialect=dialect) as session:
-        session.sql_many("INSERT INTO t VALUES ($1, $2, $3, $4)", frame)
+    store.sql_many("INSERT INTO t VALUES ($1, $2, $3, $4)", frame)
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == [(1, 5, None, at), (2, None, "x", None)]
 
 
@@ -81,9 +77,8 @@ def test_columns_keep_their_types_and_missing_values(store, make, dialect):
 def test_a_series_is_a_column_of_sets_or_one_array(store, make):
     store.sql_many("INSERT INTO t (id, s) VALUES (?, 'a')", make([1, 2, 3]))
     assert store.sql("SELECT count(*) FROM t WHERE id IN ?", (make([2, 3, 9]),)).rows() == [(2,)]
-    with store.subsession(dialect="postgres") as postgres:
-        assert postgres.sql("SELECT count(*) FROM t WHERE id = ANY($1)", (make([2, 9]),)).rows() == [(1,)]
-        assert postgres.sql("SELECT $1::text[]", (make(["a", None]),)).rows() == [(["a", None],)]
+    assert store.sql("SELECT count(*) FROM t WHERE id = ANY($1)", (make([2, 9]),)).rows() == [(1,)]
+    assert store.sql("SELECT $1::text[]", (make(["a", None]),)).rows() == [(["a", None],)]
 
 
 def test_what_has_no_rows_is_refused(store):
@@ -99,9 +94,8 @@ def test_what_has_no_rows_is_refused(store):
 
 def test_arrow_intervals_and_scalars_are_values(store):
     spans = pa.array([pa.MonthDayNano([1, 2, 3000])])
-    with store.subsession(dialect="postgres") as postgres:
-        postgres.sql_many("INSERT INTO t (id, s) VALUES ($1, $2::text)", pa.table({"id": [1], "s": spans}))
-        assert postgres.sql("SELECT s FROM t WHERE s::interval = ANY($1)", (spans,)).rows() == [
-            ("1 mon 2 days 00:00:00.000003",)
-        ]
+    store.sql_many("INSERT INTO t (id, s) VALUES ($1, $2::text)", pa.table({"id": [1], "s": spans}))
+    assert store.sql("SELECT s FROM t WHERE s::interval = ANY($1)", (spans,)).rows() == [
+        ("1 mon 2 days 00:00:00.000003",)
+    ]
     assert store.table("t").count(crescando.col("id").isin(pa.array([1, 5]))) == 1

@@ -20,7 +20,6 @@ from crescando.engine.validate import terms_of
 from crescando.errors import ConflictError, CrescandoError, PluginError, ReadFailedError, StatementError
 from crescando.testing.acceptance import launched
 from crescando.transactions.sender import Sender
-from tests.scale import quick_cases
 from tests.thresholds import lowered_thresholds  # noqa: F401
 
 N = 120
@@ -65,9 +64,9 @@ def filled(store):
     return store
 
 
-@pytest.fixture(params=["crescando", "postgres"])
-def store(request):
-    with crescando.open(dialect=request.param, atomic_statements=True) as opened:
+@pytest.fixture
+def store():
+    with crescando.open(atomic_statements=True) as opened:
         yield filled(opened)
 
 
@@ -154,7 +153,6 @@ FAULTS = {
 }
 
 
-@quick_cases("postgres")
 def test_a_faulty_function_is_named(store):
     with store.subsession(execution="duckdb") as duckdb:
         for problem, body in FAULTS.items():
@@ -179,7 +177,6 @@ def test_explain_shows_the_declared_name(store):
     assert not [line for line in described if "@" in line]
 
 
-@quick_cases("postgres")
 def test_other_failures_do_not_replace_a_message(store, monkeypatch):
     def amid_failures(x):
         for n in range(300):
@@ -301,11 +298,10 @@ WRITES = [
 ]
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_writes_log_values_and_a_directory_opens_without_the_function(tmp_path, dialect):
+def test_writes_log_values_and_a_directory_opens_without_the_function(tmp_path):
     with (
-        crescando.open(tmp_path, dialect=dialect) as store,
-        crescando.open(dialect=dialect) as reference,
+        crescando.open(tmp_path) as store,
+        crescando.open() as reference,
         patch.object(Sender, "send_commit", autospec=True, side_effect=Sender.send_commit) as commits,
     ):
         filled(reference)
@@ -320,7 +316,7 @@ def test_writes_log_values_and_a_directory_opens_without_the_function(tmp_path, 
     while plugins.CURRENT:
         operator = plugins.CURRENT.popitem()[1].operator
         del FUNCTIONS[operator], OPERATORS[operator]
-    with crescando.open(tmp_path, dialect=dialect) as store:
+    with crescando.open(tmp_path) as store:
         assert store.sql("SELECT * FROM t ORDER BY id").rows() == expected
         with pytest.raises(StatementError, match="twice"):
             store.sql("SELECT * FROM v")

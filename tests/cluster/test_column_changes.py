@@ -49,7 +49,7 @@ def client_copies():
 
 def outcomes(key, options, spec):
     found = {}
-    with crescando.open(dialect="postgres", spec=spec) as store:
+    with crescando.open(spec=spec) as store:
         for change in CHANGES:
             store.sql(f"CREATE TABLE t (id int {key}, n int, name text) {options}")
             store.sql(
@@ -108,7 +108,7 @@ def test_writers_continue_and_the_log_replays_the_change(tmp_path, client_copies
 
 def test_shared_arrays_stay_unchanged_for_pins_and_rollbacks(client_copies):
     state = "SELECT count(*), sum(n) FROM t"
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         filled(store).sql("DELETE FROM t WHERE id = 0")
         before = store.sql(state).rows()
         store.sql("BEGIN")
@@ -131,7 +131,7 @@ def test_shared_arrays_stay_unchanged_for_pins_and_rollbacks(client_copies):
 def test_replicas_and_their_logs_draw_the_same_values(tmp_path, partition, client_copies, monkeypatch):
     monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
     spec, rows = ClusterSpec(storages=3, replication=2), {"id": list(range(300))}
-    with all_large(), crescando.open(tmp_path / "store", spec=spec, dialect="postgres") as store:
+    with all_large(), crescando.open(tmp_path / "store", spec=spec) as store:
         store.create_table("t", like=rows, primary_key="id", partition=partition).insert(rows).result()
         store.sql("SELECT count(*) FROM t")
         store.sql(
@@ -141,6 +141,6 @@ def test_replicas_and_their_logs_draw_the_same_values(tmp_path, partition, clien
         drawn = store.sql("SELECT * FROM t ORDER BY id").rows()
         assert len({b for _, a, b in drawn if str(a) == b}) == 300
         shutil.copytree(tmp_path / "store", tmp_path / "crashed")
-    with crescando.open(tmp_path / "crashed", dialect="postgres") as store:
+    with crescando.open(tmp_path / "crashed") as store:
         assert [store.sql(f"SELECT * FROM t WHERE id = {key}").rows()[0] for key in rows["id"]] == drawn
     assert not client_copies.called

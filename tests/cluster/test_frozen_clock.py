@@ -18,16 +18,14 @@ def opened():
 
 def use(store):
     today, now = datetime.date.today(), datetime.datetime.now(datetime.UTC)
-    for dialect in ("crescando", "postgres"):
-        session = store.subsession(dialect=dialect)
-        session.sql("CREATE TABLE t (id INT, d DATE, at TIMESTAMPTZ, made TIMESTAMPTZ DEFAULT now())")
-        session.sql("INSERT INTO t (id, d, at) VALUES (1, $1, $2)", [today, now])
-        session.table("t").insert([{"id": 2, "d": today, "at": now}]).result()
-        session.sql("INSERT INTO t (id, d, at) SELECT 3, d, at FROM t WHERE id = 1")
-        rows = session.sql("SELECT d, at, made, now() FROM t WHERE d = $1 AND at = $2", [today, now]).rows()
-        assert [row[:2] for row in rows] == [(today, now)] * 3, rows
-        assert all(abs(each - now).days == 0 for row in rows for each in row[2:]), rows
-        session.sql("DROP TABLE t")
+    store.sql("CREATE TABLE t (id INT, d DATE, at TIMESTAMPTZ, made TIMESTAMPTZ DEFAULT now())")
+    store.sql("INSERT INTO t (id, d, at) VALUES (1, $1, $2)", [today, now])
+    store.table("t").insert([{"id": 2, "d": today, "at": now}]).result()
+    store.sql("INSERT INTO t (id, d, at) SELECT 3, d, at FROM t WHERE id = 1")
+    rows = store.sql("SELECT d, at, made, now() FROM t WHERE d = $1 AND at = $2", [today, now]).rows()
+    assert [row[:2] for row in rows] == [(today, now)] * 3, rows
+    assert all(abs(each - now).days == 0 for row in rows for each in row[2:]), rows
+    store.sql("DROP TABLE t")
 
 store = opened() if order == "open first" else None
 for year in (2099, 2021):

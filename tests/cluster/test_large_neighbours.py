@@ -260,7 +260,7 @@ def test_an_idle_import_survives_a_large_insert_of_other_keys(store):
 
 
 def test_ddl_follows_an_upsert_that_changes_no_deferred_reference():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE p (id int PRIMARY KEY)")
         store.sql("INSERT INTO p VALUES (1)")
         store.sql("CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p INITIALLY DEFERRED, n int)")
@@ -359,7 +359,7 @@ def test_a_transaction_continues_after_the_large_write_of_another_client(store):
 
 @pytest.mark.parametrize("key", ["DATE '2000-01-01' + {}", "md5(({})::text)::uuid", "'k' || {}"])
 def test_a_serializable_join_keeps_the_values_of_one_column_of_its_key(key):
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         keys = f"SELECT 0 AS part, {key.format('i')} AS id, 0 AS n FROM generate_series"
         store.sql(f"CREATE TABLE t AS {keys}(1, {N_ODD}) AS s (i)")
         store.sql("ALTER TABLE t ADD PRIMARY KEY (id, part)")

@@ -337,7 +337,7 @@ def test_steps_that_take_too_long_get_fewer_rows(monkeypatch):
 
 @pytest.mark.parametrize("held", [1, 2])
 def test_a_large_write_waits_only_for_the_locks_of_its_rows(commits, held):
-    with all_large(), crescando.open(dialect="postgres", timeout_s=120) as store:
+    with all_large(), crescando.open(timeout_s=120) as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
         store.sql("INSERT INTO t VALUES (1, 1), (2, 1), (3, 1)")
         eventually(lambda: store._dispatcher.backend.long_tables)

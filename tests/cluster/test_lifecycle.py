@@ -310,7 +310,7 @@ def test_closed_sessions_and_finished_transactions_are_released(shared, monkeypa
 def test_threads_that_share_a_new_transaction_share_its_executor(store):
     tx, barrier, found = store.begin(), threading.Barrier(8), set()
     threads = [
-        threading.Thread(target=lambda: (barrier.wait(), found.add(tx._executors.of("crescando"))))
+        threading.Thread(target=lambda: (barrier.wait(), found.add(tx._executors.require_core())))
         for _ in range(8)
     ]
     for thread in threads:

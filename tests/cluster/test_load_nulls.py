@@ -12,7 +12,7 @@ COLUMNS = ["id", "low", "high", "note"]
 
 @pytest.fixture
 def store():
-    with crescando.open(storages=2, dialect="postgres") as opened:
+    with crescando.open(storages=2) as opened:
         opened.sql(
             "CREATE TABLE t (id int PRIMARY KEY, low int NOT NULL, high int CHECK (high >= low), note text, "
             "seen int DEFAULT 0, width int GENERATED ALWAYS AS (high - low) STORED)"

@@ -102,15 +102,15 @@ def store():
 
 
 @contextmanager
-def connections(store, is_postgres):
-    options = {"dialect": "postgres", "sequential": True} if is_postgres else {}
+def connections(store, is_locking):
+    options = {"sequential": True} if is_locking else {}
     with store.subsession(**options) as first, store.subsession(**options) as second:
-        first.locking.is_default = second.locking.is_default = is_postgres
+        first.locking.is_default = second.locking.is_default = is_locking
         yield first, second
 
 
 @pytest.mark.parametrize("has_bad_rows", [False, True])
-@pytest.mark.parametrize("mode", ["default", "postgres", "transaction"])
+@pytest.mark.parametrize("mode", ["default", "locking", "transaction"])
 @pytest.mark.parametrize(("change", "write"), VIOLATING)
 def test_writes_have_the_outcome_of_a_serial_order(store, change, write, mode, has_bad_rows):
     begin, commit = ([BEGIN], ["COMMIT"]) if mode == "transaction" else ([], [])
@@ -138,13 +138,16 @@ def test_writes_have_the_outcome_of_a_serial_order(store, change, write, mode, h
 
 def test_nothing_relies_on_a_pending_constraint(store):
     create_tables(store, has_bad_rows=True)
-    with validating(store, UNIQUE):
+    with ThreadPoolExecutor(1) as pool, validating(store, UNIQUE):
         assert not store.table("t").schema.constraints
         assert store.sql("UPDATE t SET note = 'x' WHERE n = 99 RETURNING n").rows() == [(99,), (99,)]
         with pytest.raises(StatementError, match="target of ON CONFLICT"):
             store.sql("INSERT INTO t (n) VALUES (99) ON CONFLICT (n) DO NOTHING")
-        with pytest.raises(CrescandoError, match="unique"):
-            store.sql("CREATE TABLE child (n INT REFERENCES t (n))")
+        referring = pool.submit(store.sql, "CREATE TABLE child (n INT REFERENCES t (n))")
+        with pytest.raises(TimeoutError):
+            referring.result(0.2)
+    with pytest.raises(CrescandoError, match="unique"):
+        referring.result()
 
 
 @pytest.mark.parametrize("statement", ["TRUNCATE parents CASCADE", "ALTER TABLE parents ADD size INT"])

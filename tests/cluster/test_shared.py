@@ -111,7 +111,7 @@ def run_through_handovers(path, n_handovers):
     holder = crescando.open(path, shared=True)
     store = crescando.open(path, shared=True, atomic_statements=True)
     store.cluster._participant._locks.try_to_hold = lambda: False  # It is to see every handover.
-    postgres, ddl = store.session("postgres", dialect="postgres"), store.session("ddl")
+    other, ddl = store.session("other"), store.session("ddl")
 
     def increment(tx):
         tx.sql(
@@ -141,9 +141,7 @@ def run_through_handovers(path, n_handovers):
     actions = (
         lambda _: store.sql("UPDATE counters SET n = n + 1 WHERE id = 1"),
         lambda _: store.run_transaction(increment),
-        lambda _: postgres.sql(
-            "UPDATE counters SET n = (SELECT n + 1 FROM counters WHERE id = 3) WHERE id = 3"
-        ),
+        lambda _: other.sql("UPDATE counters SET n = (SELECT n + 1 FROM counters WHERE id = 3) WHERE id = 3"),
         lambda n: store.sql("INSERT INTO notes (tag) VALUES (?) RETURNING id", [n]),
         lambda _: asyncio.run(join()),
         change_schema,
@@ -259,7 +257,7 @@ def test_other_settings_and_versions_are_refused(path, monkeypatch):
             crescando.open(path, shared=True, sync="os")
         with pytest.raises(SpecError, match="engine is 'scan"):
             crescando.open(path, shared=True, engine="kv")
-        crescando.open(path, shared=True, timeout_s=5, dialect="postgres").close()
+        crescando.open(path, shared=True, timeout_s=5).close()
         monkeypatch.setattr(crescando, "__version__", "9.0")
         with pytest.raises(SpecError, match=r"version of crescando .* here it is '9.0'"):
             crescando.open(path, shared=True)

@@ -15,6 +15,7 @@ from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadFailedError
 from crescando.memory.pool import POOL
 from tests.cluster.test_shared import holder_process
+from tests.cluster.test_streams import pages_of
 
 N = 4 * paging.PAGE_ROWS
 SQL = "SELECT id, s FROM t"
@@ -54,7 +55,7 @@ def test_results_outlive_a_killed_holder(path):
         first = cursor.fetchmany(10)
         holder.kill()
         holder.wait()
-        assert stream._rest._ahead.memory_bytes <= spool.MEMORY_BYTES
+        assert pages_of(stream)._ahead.memory_bytes <= spool.MEMORY_BYTES
         assert rows_of(stream) == rows_of(join) == Counter(first + cursor.fetchall()) == ROWS
         assert len(reader.read_all()) == sum(map(len, chunks)) == N
         assert len(next(failing))
@@ -66,7 +67,7 @@ def test_results_outlive_a_killed_holder(path):
 def test_a_guest_reads_ahead_only_what_it_can_hold(path, monkeypatch):
     with holder_process(path), crescando.open(path, shared=True) as store:
         with store.stream(SQL) as closed:
-            pages = closed._rest
+            pages = pages_of(closed)
             assert pages._is_ended
         assert pages._ahead._file.closed
         with pytest.raises(ReadCancelledError):
@@ -77,7 +78,7 @@ def test_a_guest_reads_ahead_only_what_it_can_hold(path, monkeypatch):
         with monkeypatch.context() as patched:
             patched.setattr(POOL, "available_bytes", lambda: 0)
             on_demand = store.stream(SQL)
-        assert (in_memory._rest._is_ended, on_demand._rest._is_ended) == (True, False)
+        assert (pages_of(in_memory)._is_ended, pages_of(on_demand)._is_ended) == (True, False)
         assert rows_of(in_memory) == rows_of(on_demand) == ROWS
 
 
@@ -85,7 +86,7 @@ def test_a_result_that_is_too_large_to_read_ahead_is_taken_in_a_handover(path, m
     monkeypatch.setattr(snapshot_pages, "READ_AHEAD_BYTES", 1)
     with holder_process(path) as holder, crescando.open(path, shared=True) as store:
         stream = store.stream(SQL)
-        assert not stream._rest._is_ended
+        assert not pages_of(stream)._is_ended
         holder.communicate("pass\n", timeout=60)
         assert rows_of(stream) == ROWS
 
@@ -93,4 +94,4 @@ def test_a_result_that_is_too_large_to_read_ahead_is_taken_in_a_handover(path, m
 def test_the_holder_fetches_on_demand(path):
     with crescando.open(path, shared=True) as store, store.stream(SQL) as stream:
         assert store.cluster.is_holder
-        assert not stream._rest._ahead
+        assert not pages_of(stream)._ahead

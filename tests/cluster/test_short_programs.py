@@ -27,7 +27,7 @@ uses = [
     lambda x: x.sql("UPDATE t SET s = (SELECT max(s) FROM t)"),
     lambda x: x.sql("CREATE VIEW v AS SELECT * FROM t"),
     lambda x: x.sql("SELECT rank() OVER (ORDER BY a.s) FROM t a JOIN t b USING (s)"),
-    lambda x: x.subsession(dialect="postgres").sql("SELECT '2020-01-01'::date FROM t WHERE s ~ 'a'"),
+    lambda x: x.sql("SELECT '2020-01-01'::date FROM t WHERE s ~ 'a'"),
     lambda x: x.describe("DELETE FROM t WHERE id = ?"),
     lambda x: x.run_transaction(lambda tx: tx.table("t").insert({"id": 2, "s": "b"})),
     lambda x: x.create_table("u", like={"id": [1]}, primary_key="id"),

@@ -27,10 +27,10 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.query.executor import Executor
 from crescando.roles.limits import ClientLimits, StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
+from crescando.session.executors import Executors
 from crescando.spec import ClusterSpec
 
 QUERIES = (
@@ -55,7 +55,7 @@ def take(store: Any) -> Snapshot:
 
 
 def sql_of(store: Any, snapshot: Snapshot) -> Callable[[str], Any]:
-    executor = Executor(PinnedDispatcher(store._dispatcher, snapshot))
+    executor = Executors(PinnedDispatcher(store._dispatcher, snapshot)).sql()
     return lambda text: executor.run(text, (), 20)
 
 

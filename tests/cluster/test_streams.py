@@ -19,6 +19,7 @@ import crescando
 from crescando import dbapi
 from crescando.client.bulk import part_reader, snapshot_pages
 from crescando.client.data import room
+from crescando.client.execution.answer_stream import AnswerStream
 from crescando.engine import paging
 from crescando.engine.scan.programs.facts import OutdatedError
 from crescando.engine.scan.programs.rows import OutputRows
@@ -78,6 +79,13 @@ def store(request):
 def embedded():
     with filled() as store:
         yield store
+
+
+def pages_of(stream):
+    """Return the object that fetches the pages, beneath the streams that convert them."""
+    while isinstance(stream, AnswerStream):
+        stream = stream._release.__self__
+    return stream
 
 
 def rows_of(pages):
@@ -167,7 +175,7 @@ def test_a_replica_with_another_order_fails_the_stream(monkeypatch):
     with filled(storages=2, replication=2) as store:
         stream = store.stream("SELECT * FROM t")
         next(stream)
-        reader = stream._rest._readers[0]
+        reader = pages_of(stream)._readers[0]
         reader._yielded.digest += 1
         store.cluster.kill(reader._owners[0].node)
         for _ in range(2):
@@ -274,7 +282,7 @@ def test_a_paused_huge_result_keeps_its_snapshot(embedded, monkeypatch):
     monkeypatch.setattr(snapshot_pages, "keep_alive", lambda *given: renewals.append(given))
     stream = embedded.stream("SELECT * FROM t")
     eventually(lambda: len(renewals) > 10)
-    assert not stream._rest._ahead
+    assert not pages_of(stream)._ahead
     assert n_pins(embedded) == 1
     assert rows_of(stream) == Counter(ROWS)
 
@@ -311,9 +319,8 @@ def test_only_a_fetch_of_several_pages_needs_room_for_their_rows(embedded, monke
     assert Counter(row for rows in iter(lambda: cursor.fetchmany(3), []) for row in rows) == Counter(ROWS)
 
 
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_only_queries_are_streamed(dialect):
-    with crescando.open(dialect=dialect) as store:
+def test_only_queries_are_streamed():
+    with crescando.open() as store:
         store.sql(
             "CREATE TABLE t AS SELECT n AS id, CAST('a' AS char(3)) AS c FROM generate_series(1, 500) n"
         )
@@ -375,7 +382,7 @@ def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeyp
 
 @pytest.mark.parametrize("sql", QUERIES)
 def test_a_large_result_can_be_analyzed(embedded, sql):
-    lines = embedded.sql(f"EXPLAIN ANALYZE {sql}").column("plan")
+    lines = embedded.sql(f"EXPLAIN ANALYZE {sql}").column("QUERY PLAN")
     assert any(f"{QUERIES[sql].total()} rows" in line for line in lines), "\n".join(lines)
 
 

@@ -165,15 +165,13 @@ STATEMENTS = {
     "worker": ("INSERT INTO t SELECT id, n FROM t", "duplicate"),
 }
 each_session = pytest.mark.parametrize("session_of", SESSIONS.values(), ids=SESSIONS)
-each_dialect = pytest.mark.parametrize("dialect", ["crescando", "postgres"])
 held_or_not = pytest.mark.parametrize("is_held", [True, False], ids=["held", "discarded"])
 
 
 @held_or_not
-@each_dialect
 @pytest.mark.parametrize(("sql", "cause"), STATEMENTS.values(), ids=STATEMENTS)
-def test_close_raises_the_error_of_an_unread_statement(store, caplog, dialect, sql, cause, is_held):
-    session = store.session("other", dialect=dialect)
+def test_close_raises_the_error_of_an_unread_statement(store, caplog, sql, cause, is_held):
+    session = store.session("other")
     handles = [session.sql_nowait(sql)]
     if not is_held:
         handles.clear()
@@ -183,10 +181,9 @@ def test_close_raises_the_error_of_an_unread_statement(store, caplog, dialect, s
     assert len(logged(caplog)) == 1
 
 
-@each_dialect
 @pytest.mark.parametrize(("sql", "cause"), STATEMENTS.values(), ids=STATEMENTS)
-def test_close_does_not_repeat_the_error_of_a_statement(store, caplog, dialect, sql, cause):
-    session = store.session("other", dialect=dialect)
+def test_close_does_not_repeat_the_error_of_a_statement(store, caplog, sql, cause):
+    session = store.session("other")
     with pytest.raises(errors.RowsRejectedError, match=cause):
         session.sql_nowait(sql).result()
     with pytest.raises(errors.RowsRejectedError, match=cause):
@@ -215,12 +212,11 @@ def test_the_parent_raises_the_error_of_a_closed_subsession(store):
 
 
 @held_or_not
-@each_dialect
 @pytest.mark.parametrize(
     "query", ["SELECT n % (n - 1) FROM t", "SELECT a.n % (b.n - 1) FROM t a JOIN t b ON a.n = b.n"]
 )
-def test_close_ignores_failed_reads(store, dialect, query, is_held):
-    session = store.session("other", dialect=dialect)
+def test_close_ignores_failed_reads(store, query, is_held):
+    session = store.session("other")
     session.sql_nowait("INSERT INTO t SELECT 'copy', n FROM t")  # The query has to queue behind it.
     handles = [session.sql_nowait(query), session.table("t").select_nowait("n % (n - 1) = 0")]
     if not is_held:
@@ -245,10 +241,9 @@ def gate(monkeypatch):
     opened.set()
 
 
-@each_dialect
 @pytest.mark.parametrize("name", STATEMENTS)
-def test_close_ignores_cancelled_writes(store, gate, dialect, name):
-    session = store.session("other", dialect=dialect)
+def test_close_ignores_cancelled_writes(store, gate, name):
+    session = store.session("other")
     session.sql_nowait("INSERT INTO t SELECT 'copy', n FROM t")  # It keeps the next one from being sent.
     session.sql_nowait(STATEMENTS[name][0]).cancel()
     gate.set()
@@ -256,10 +251,9 @@ def test_close_ignores_cancelled_writes(store, gate, dialect, name):
     assert store.sql("SELECT id, n FROM t ORDER BY id").rows() == [("copy", 1), ("secret", 1)]
 
 
-@each_dialect
-def test_close_waits_for_slow_writes(store, gate, monkeypatch, dialect):
+def test_close_waits_for_slow_writes(store, gate, monkeypatch):
     monkeypatch.setattr(store_module, "CLOSE_TIMEOUT_S", 0.01)
-    session = store.session("other", dialect=dialect)
+    session = store.session("other")
     session.table("t").update(None, "n = n + 1")
     session.sql_nowait("INSERT INTO t SELECT 'copy', n FROM t")
     session.sql_nowait("UPDATE t SET n = n * 10")

@@ -40,7 +40,7 @@ USES = {
     "transaction": lambda x: x.run_transaction(lambda tx: tx.sql("UPDATE t SET n = n + 1")),
     "open transaction": lambda x: (x.sql("BEGIN ISOLATION LEVEL SERIALIZABLE"), x.sql("DELETE FROM t")),
     "ddl": lambda x: x.sql("ALTER TABLE t ALTER n TYPE DOUBLE"),
-    "sessions": lambda x: x.session("other", dialect="postgres").subsession().sql("SELECT max(n) FROM t"),
+    "sessions": lambda x: x.session("other").subsession().sql("SELECT max(n) FROM t"),
     "duckdb": lambda x: x.subsession(execution="duckdb").sql("SELECT max(n) FROM t"),
     "prepared": lambda x: x.table("t").select(where="n > 0").rows(),
     "status": lambda x: x.cluster.status(),

@@ -9,7 +9,7 @@ from tests.engine.compiled import using
 
 def test_queries_that_skip_the_log_are_counted_and_timed():
     rows = pa.table({"id": np.arange(50_000), "n": np.arange(50_000) % 97})
-    with using("numba"), crescando.open(dialect="postgres") as store:
+    with using("numba"), crescando.open() as store:
         store.create_table("t", like=rows, primary_key="id").insert(rows).result()
 
         def counters_after(numbers):

@@ -59,7 +59,7 @@ def deposit(mirror, total, n):
 
 @pytest.fixture
 def store():
-    with crescando.open(dialect="postgres") as opened:
+    with crescando.open() as opened:
         yield opened
 
 
@@ -178,7 +178,7 @@ def test_concurrent_reads_balance(storages):
             if level:
                 session.sql("COMMIT")
 
-    with crescando.open(storages=storages, dialect="postgres") as store, ThreadPoolExecutor() as pool:
+    with crescando.open(storages=storages) as store, ThreadPoolExecutor() as pool:
         deposit(mirror := started(store), 0, total := 1)
         mirror.flush(total)
         readers = [
@@ -304,14 +304,13 @@ DDL = (
 
 @quick_cover
 @pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"])
-@pytest.mark.parametrize("dialect", ["crescando", "postgres"])
-def test_sql_cannot_change_a_followed_table(store, dialect, begin):
+@pytest.mark.parametrize("is_locking", [False, True])
+def test_sql_cannot_change_a_followed_table(store, is_locking, begin):
     mirror = started(store)
     store.sql("CREATE TABLE own AS SELECT k FROM t")
-    session, statements, codes = store.session("other").subsession(dialect=dialect), WRITES + DDL, {}
-    if dialect == "postgres":
-        session.locking.is_default = True
-        statements += ("DROP SCHEMA public CASCADE", *(["LOCK t"] if begin else []))
+    session, statements, codes = store.session("other").subsession(), WRITES + DDL, {}
+    session.locking.is_default = is_locking
+    statements += ("DROP SCHEMA public CASCADE", *(["LOCK t"] if begin else []))
     for statement in statements:
         if begin:
             session.sql(begin)
@@ -377,7 +376,7 @@ def test_the_key_of_the_source_identifies_rows_after_the_end(tmp_path, monkeypat
         raise MemoryFullError("no room")
 
     columns = ColumnDef("id", INT, False), ColumnDef("tenant", INT, False)
-    with crescando.open(tmp_path, storages=2, dialect="postgres") as store:
+    with crescando.open(tmp_path, storages=2) as store:
         with Mirror(store, "m", convert) as mirror:
             for name in "t", "stalled", "freed":
                 schema = crescando.TableSchema(name, columns, "tenant", ("id", "tenant"))
@@ -394,7 +393,7 @@ def test_the_key_of_the_source_identifies_rows_after_the_end(tmp_path, monkeypat
                 end_mirror(store, "m")
         assert store.table("t").schema.followed == "m"
         end_mirror(store, "m")
-    with crescando.open(tmp_path, storages=2, dialect="postgres") as store:
+    with crescando.open(tmp_path, storages=2) as store:
         assert store.table("t").schema.placement == "partitioned by tenant"
         store.sql("CREATE TABLE child (id bigint REFERENCES t ON DELETE CASCADE)")
         store.sql("INSERT INTO child VALUES (1), (2)")

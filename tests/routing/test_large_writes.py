@@ -38,7 +38,7 @@ class Next(BaseConfig, frozen=True):
 
 def opened(path=None):
     spec = ClusterSpec(storages=3, routing=Next, super_=SuperTiming(suspicion_s=120))
-    return crescando.open(path, spec=spec, dialect="postgres", timeout_s=60)
+    return crescando.open(path, spec=spec, timeout_s=60)
 
 
 def create(store, name, *nodes, value):

@@ -26,7 +26,7 @@ class Rules(BaseConfig, frozen=True):
 
 @pytest.fixture(scope="module")
 def store():
-    with crescando.open(storages=2, routing=Rules, dialect="postgres", timeout_s=120) as opened:
+    with crescando.open(storages=2, routing=Rules, timeout_s=120) as opened:
         opened.sql("CREATE TABLE lands (code text PRIMARY KEY)")
         opened.sql("CREATE TABLE towns (id int PRIMARY KEY, land text REFERENCES lands)")
         opened.sql("CREATE TABLE apart (id int PRIMARY KEY)")

@@ -7,7 +7,7 @@ from crescando.errors import StatementError
 
 
 def test_a_pin_keeps_the_schemas_and_types_that_its_queries_name():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         for statement in (
             "CREATE SCHEMA app",
             "CREATE SCHEMA base",

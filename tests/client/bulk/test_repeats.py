@@ -166,7 +166,7 @@ def test_earlier_epochs_are_compared_while_they_are_retained(store, monkeypatch)
 
 
 def test_fingerprints_omit_defaults_and_survive_alterations_and_restarts(tmp_path):
-    with crescando.open(tmp_path, dialect="postgres") as store:
+    with crescando.open(tmp_path) as store:
         store.sql("CREATE TABLE t (id serial PRIMARY KEY, n int, seen timestamptz DEFAULT now())")
         run(store, {"n": [1, 2]})
         store.sql("ALTER TABLE t ADD note text")
