@@ -78,7 +78,6 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.sql.joins": ("query.execute.joins", "query.execute.joins.scheduler"),
     "client.sql.joins.plan": ("query.execute.joins.plan",),
     "client.sql.joins.scheduler": ("query.execute.joins.scheduler",),
-    "client.sql.literals": ("query.literals",),
     "client.sql.one_position": ("query.writes.one_position",),
     "client.sql.parsing": ("sql.parser", "sql.scripts"),
     "client.sql.tokens": ("sql.lexer", "sql.lexicon", "sql.scripts", "sql.tokens"),

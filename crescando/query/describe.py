@@ -19,7 +19,6 @@ from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.plan import Output, Query
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.parser.reuse import REUSE
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 from crescando.sql.writing_with import WRITING_WITH
 
@@ -37,8 +36,6 @@ def describe(
     """
     if parsed.is_explain:
         return (ColumnDef("plan", DataType.STRING),)
-    if parsed.tree.key == "set" and parsed.tree.value is None:
-        return (ColumnDef(REUSE, DataType.STRING),)
     if parsed.tree.key in DEFINITIONS:
         return ()
     if parsed.tree.key == WRITING_WITH:

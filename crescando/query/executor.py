@@ -1,5 +1,6 @@
 """Runs the statements of one dispatcher: the plan cache, retries after schema changes, and worker threads.
 
+It takes translated statements, from `postgres.executor` or from a server, and generated queries.
 A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
 and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
 later statements join it until it is empty, so that a session reads its own writes.
@@ -19,9 +20,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeGuard
 
 import msgspec
 
-from crescando.catalog.names import DATABASE
 from crescando.catalog.source_refusals import require_faithful
-from crescando.catalog.sources import gap_warnings, mirror_entries
+from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
@@ -50,7 +50,6 @@ from crescando.errors import (
     RefusedError,
     StatementError,
     TableChangedError,
-    UnknownTableError,
 )
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
@@ -58,7 +57,7 @@ from crescando.expressions.parameters import by_key
 from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
-from crescando.query.bind.translate import UNKNOWN_SCHEMA, named_table
+from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import plan_select
 from crescando.query.execute.direct import DECLINED, DirectHandle, begin_directly, wait_for
 from crescando.query.execute.first_page import FirstPageHandle
@@ -73,12 +72,11 @@ from crescando.query.execute.running import (
     verified,
 )
 from crescando.query.explain import Explain
-from crescando.query.literals import lift
 from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import CLOCK, carried
-from crescando.sql.parser.control import Control, parse_control
+from crescando.sql.parser.control import Control
 from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
@@ -117,19 +115,8 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     return plugins.definitions().run(_plan_by_kind, context)
 
 
-def _require_faithful_inputs(context: PlanContext) -> None:
-    """Refuse a write that would store rows of a followed table which differs from its source."""
-    parsed, catalog = context.parsed, context.catalog
-    for node in parsed.tree.walk() if mirror_entries(catalog, DATABASE) else ():
-        if node.key == "table" and node.this.key == "identifier":
-            with suppress(UnknownTableError):  # It is a WITH query or a new table, or the planner reports it.
-                require_faithful(catalog, named_table(parsed, node, catalog))
-
-
 def _plan_by_kind(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
-    if not context.is_postgres and tree.key in (*WRITES, "create table"):
-        _require_faithful_inputs(context)
     if tree.key in DEFINITIONS:
         from crescando.query.ddl.statements import plan_ddl
 
@@ -142,16 +129,14 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
         from crescando.query.writes.writing_with import WritingWith
 
         return WritingWith(context, plan_statement)
-    if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
-        raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
     context.parsed.own_tree()
     binder = QueryBinder(context.parsed, context.catalog)
     query = binder.plan(tree)
     plan = (
         LockingQuery(context, query) if binder.has_locks else plan_select(context, query, is_statement=True)
     )
-    # In PostgreSQL's dialect, the translation has the checks and the warnings.
-    if not binder.may_have_gaps or context.is_postgres or context.parsed.is_explain:
+    # A translation has its own checks and warnings.
+    if not binder.may_have_gaps or context.parsed.source is not None or context.parsed.is_explain:
         return plan
     for each in binder.may_have_gaps:
         require_faithful(context.catalog, each)
@@ -197,7 +182,7 @@ class _LiftedPlan(SqlPlan):
     has_recurred = False
     has_run = True
 
-    def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
+    def __init__(self, plan: SqlPlan, text: Bound, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self.literals = plan, text, literals
@@ -323,28 +308,13 @@ class Executor:
         """Whether no statement is queued for the worker."""
         return not self._queued
 
-    def run(
-        self,
-        text: str,
-        params: Params,
-        timeout_s: float | None,
-        *,
-        may_stream: bool = False,
-        may_write: bool = True,
-    ) -> Any:
-        """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
-        params = _copied(params)
-        if (control := parse_control(text)) is not None:
-            return self.run_control(control, params, timeout_s) if may_write else refuse_non_query()
-        run = self.new_run(timeout_s)
-        run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
-        return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
-
     def run_generated(
         self, query: str, params: Params, timeout_s: float | None, *, may_stream: bool = False
     ) -> Any:
         """Execute a query in the store's grammar. `StatementRun` describes `may_stream`."""
-        return self.run(query, params, timeout_s, may_stream=may_stream)
+        run = self.new_run(timeout_s)
+        run.may_stream, run.is_blocking = may_stream, True
+        return self.blocking(run, partial(self.perform, run, query, params))
 
     def run_control(self, control: Control, params: Params, timeout_s: float | None) -> Any:
         """Execute a statement that controls a transaction."""
@@ -367,12 +337,7 @@ class Executor:
         if transaction is not None and transaction is not self._transaction:
             transaction.rollback()
 
-    def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
-        """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
-        sets = list(map(_copied, params_list))
-        return self.in_transaction(timeout_s, lambda run: self.perform_many(run, text, sets))
-
-    # The steps of a statement, from which another dialect composes its own methods.
+    # The steps of a statement, from which `PostgresExecutor` composes its methods.
 
     def new_run(self, timeout_s: float | None) -> StatementRun:
         """Begin a blocking statement."""
@@ -600,6 +565,10 @@ class Executor:
                 if started is None:
                     return self.submit(text, params, planned_for, may_stream=may_stream)
                 return self._or_stream(started, text, params, planned_for) if plan.is_capped else started
+        if isinstance(text, str):
+            from crescando.query.postgres.executor import PostgresExecutor
+
+            return PostgresExecutor(self).submit(text, params, planned_for)
         return self.submit(text, params, planned_for, may_skip_log=True, may_stream=may_stream)
 
     def anticipate(self, statements: Iterable[tuple[Source, Any, PlannedFor | None]]) -> int:
@@ -720,10 +689,7 @@ class Executor:
         if type(params) is not tuple:
             params = _copied(params)
         is_exact = planned_for is not None
-        is_cached = isinstance(text, Source) and _key(text, is_exact) in dispatcher.statements
-        if not (is_cached or isinstance(text, Bound)) and (control := parse_control(text)) is not None:
-            return self.submit_control(control, params)
-        if not self._queued and not (isinstance(text, Source) and len(text) > CACHED_LENGTH_MAX):
+        if not self._queued and len(text) <= CACHED_LENGTH_MAX:
             catalog = verified(dispatcher.catalog(), planned_for)
             found = self._lookup(text, catalog, is_exact)
             try:
@@ -783,8 +749,6 @@ class Executor:
         from crescando.query.inference import infer
 
         self._dispatcher.check_usable()
-        if not isinstance(text, Bound) and parse_control(text) is not None:
-            return Description((), ())
         parsed, catalog = parsed_from(text), self.catalog()
         keys = parameter_keys(parsed)
         with self._dispatcher.on_cached_catalog():
@@ -834,7 +798,7 @@ class Executor:
 
     def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        plan: SqlPlan | None = self.cached(_key(text, is_exact)) if isinstance(text, Source) else None
+        plan: SqlPlan | None = self.cached(_key(text, is_exact))
         if (
             plan is None
             or (plan.catalog is not catalog and plan.catalog != catalog)
@@ -846,8 +810,7 @@ class Executor:
 
     def _lifted(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
         """Return the plan that a statement shares with an earlier one that had other literals."""
-        lifted = text.lifted if isinstance(text, Bound) else lift(text) if isinstance(text, str) else None
-        if lifted is None:
+        if not isinstance(text, Bound) or (lifted := text.lifted) is None:
             return None
         key = "lifted", _key(lifted[0], is_exact)
         entry: _SharedEntry | None = self.cached(key)
@@ -857,10 +820,6 @@ class Executor:
             or (entry.functions and entry.functions.are_outdated())
         ):
             self.cache(key, entry := _SharedEntry(catalog))
-            # The first statement runs as written, so one whose constants never change is parsed only once.
-            # The translator makes that choice for its own statements.
-            if not isinstance(text, Bound):
-                return None
         entry.catalog = catalog
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):

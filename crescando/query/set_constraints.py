@@ -53,7 +53,7 @@ def _found(
         for table in (each for each in catalog.values() if each.namespace == namespace):
             own = {table.key_name: False}
             own |= {x.name: not isinstance(x, Check) and x.is_deferrable for x in table.constraints}
-            found |= {(table.name, name): x for name, x in own.items() if ref.matches(name)}
+            found |= {(table.name, name): x for name, x in own.items() if name == ref.name}
         if defers and not all(found.values()):
             raise StatementError(f'constraint "{ref.name}" is not deferrable', sqlstate="42809")
         if found:

@@ -40,7 +40,6 @@ DEFINITIONS = frozenset(
         "analyze",
         "vacuum",
         "reindex",
-        "set",
         "pragma",
     }
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from crescando.sql.parser import SCHEMAS
 from crescando.sql.tree import Parsed
 
 _ON = ("on", "true", "yes", "1")
@@ -25,8 +24,7 @@ _SETTINGS: dict[str, tuple[str, ...]] = {
     ), ()),
     **dict.fromkeys(_TIMEOUTS, ("0",)),
     "client_encoding": (*_UTF8, "sql_ascii"), "names": _UTF8,
-    "search_path": (*SCHEMAS, "pg_catalog", "$user"),
-    "standard_conforming_strings": _ON, "foreign_key_checks": _ON, "timezone": _UTC, "time_zone": _UTC,
+    "standard_conforming_strings": _ON, "foreign_key_checks": _ON, "time_zone": _UTC,
 }
 _PRAGMAS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys((

@@ -6,11 +6,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from crescando.catalog.names import namespace_of
-from crescando.client.data.answer import Answer
 from crescando.client.execution import temporary
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.expressions.binder.template import Params
-from crescando.expressions.values.columns import string_column
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
 from crescando.query.ddl.access import set_access
@@ -18,14 +16,11 @@ from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
 from crescando.query.ddl.locks import lock_tables
-from crescando.query.ddl.qualifiers import with_stored_names
 from crescando.query.ddl.vacuum import vacuum
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import COMPLETED, StatementHandle, StatementRun
-from crescando.schema import DataType, TableSchema
-from crescando.sql.parser.reuse import REUSE
+from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
-from crescando.types import Position
 
 
 def _view_columns(node: Node) -> list[views.ViewColumn]:
@@ -93,7 +88,7 @@ _CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
 
 
 class Definition(SqlPlan):
-    """Only changes, CREATE TABLE, VACUUM and the setting ``crescando.reuse`` have an effect."""
+    """Only changes, CREATE TABLE, LOCK and VACUUM have an effect."""
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
@@ -102,9 +97,7 @@ class Definition(SqlPlan):
         self.is_write = self._key in _CHANGES or self._key == "create table"
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle | None:
-        """Complete a statement that needs no worker. PostgreSQL's binder has checked its names."""
-        if not self._context.is_postgres:
-            return None
+        """Complete a statement that needs no worker. The translation has checked its names."""
         if self._key == "create index":
             if params or not indexes.try_create_index(dispatcher, self.parsed.tree):
                 return None
@@ -113,41 +106,28 @@ class Definition(SqlPlan):
         dispatcher.check_usable()
         return StatementHandle(StatementRun(dispatcher, 0.0), COMPLETED)
 
-    def run(self, run: StatementRun, params: Params) -> Answer | None:
+    def run(self, run: StatementRun, params: Params) -> None:
         values = self.values(params)
-        if self._key == "set" and self.parsed.tree.name == REUSE:
-            return _set_or_show_reuse(run, self.parsed.tree.value)
         if self._key == "lock table":
             lock_tables(run, self.parsed)
-        parsed = with_stored_names(run, self._context.parsed)
+        parsed = self.parsed
         if self._key == "vacuum":
             vacuum(run, parsed.tree)
-            return None
-        is_bound = parsed.source is not None and self._key.startswith("create ")
-        namespace = namespace_of(parsed.tree.name * is_bound, self._context.catalog)
+            return
+        created = parsed.tree.name if self._key.startswith("create ") else ""
+        namespace = namespace_of(created, self._context.catalog)
         try:
             if self._key == "create table":
-                create_table(run, replace(self._context, parsed=parsed), values)
+                create_table(run, self._context, values)
             elif self.is_write:
                 _CHANGES[self._key](run, parsed)
         finally:
             if namespace.is_temporary:
                 temporary.register(run.dispatcher, namespace)
-        return None
-
-
-def _set_or_show_reuse(run: StatementRun, is_on: bool | None) -> Answer | None:
-    setting = run.dispatcher.reuse
-    if is_on is not None:
-        setting.is_on = is_on
-        return None
-    value = string_column(DataType.STRING, ["on" if setting.is_on else "off"], None)
-    return Answer.of(Position(0), (REUSE,), [value])
 
 
 def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan one of the `DEFINITIONS`."""
-    tree = context.parsed.tree
-    if tree.key in ("set", "pragma") and isinstance(tree.value, list):  # `read_reuse` checks its own value.
+    if context.parsed.tree.key == "pragma":
         ignored.require_harmless(context.parsed)
     return Definition(context)

@@ -1,4 +1,4 @@
-"""Decides whether a DDL statement joins its transaction, and how it waits for the locks of others."""
+"""Makes a DDL statement part of its transaction, and decides how it waits for the locks of others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.client.futures.waiting import Steps
 from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import TableSchema
-from crescando.sql.bound import Bound
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
@@ -23,11 +22,9 @@ _HARMLESS = ("set access", "set comment", "create view", "alter view", "drop vie
 
 @contextmanager
 def running_ddl(run: StatementRun, parsed: Parsed) -> Iterator[None]:
-    """Surround the execution of a statement. In the default dialect, DDL takes effect at once."""
+    """Surround the execution of a statement."""
     dispatcher = run.dispatcher
-    if not isinstance(parsed.source, Bound) and dispatcher.draft is None:
-        yield
-    elif isinstance(dispatcher, TransactionDispatcher):
+    if isinstance(dispatcher, TransactionDispatcher):
         for_table = partial(_await_in_queue, dispatcher.table_locks)
         with dispatcher.defining(), ddl_waits(DdlWaits(run.check, for_table)):
             yield

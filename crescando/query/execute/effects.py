@@ -61,7 +61,7 @@ def plan_effects(context: PlanContext, query: plan.Query, plan_part: Planner) ->
         return None
     divided = postponed(query)
     if divided is None or divided.branches:  # The steps move conditions into any subquery but a union.
-        query = with_filters_below_effects(query, enters_unions=context.is_postgres)
+        query = with_filters_below_effects(query)
         divided = divided and postponed(query)
     if divided:
         return PostponedCalls(context, divided, plan_part)

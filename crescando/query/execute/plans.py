@@ -55,11 +55,6 @@ class PlanContext:
     catalog: Catalog
     is_exact: bool = False
 
-    @property
-    def is_postgres(self) -> bool:
-        """Whether the statement was written in PostgreSQL's dialect."""
-        return bool(self.parsed.source)
-
 
 class ParamValues(dict[int | str, Any]):
     """Checked parameter values by key, and the results of a statement's earlier steps."""

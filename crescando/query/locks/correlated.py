@@ -191,7 +191,7 @@ class CorrelatedLocks:
         tested = {x.query for each in walk.queries(root) for x in each.subqueries if x.form == "EXISTS"}
         self._subqueries: dict[plan.Query, _LockedSubquery] = {}
         for query, _ in uses:
-            lock = lock_of(first_row_of(query) if query in tested else query, is_postgres=context.is_postgres)
+            lock = lock_of(first_row_of(query) if query in tested else query)
             if lock.tables:
                 self._subqueries[query] = _LockedSubquery(lock)
         self._uses = [(query, rows) for query, rows in uses if query in self._subqueries]

@@ -49,18 +49,18 @@ class LockingClauses:
         try:
             self.locks = self._operators()
         except NotSupportedError:
-            if context.is_postgres and any(each.lock and each.lock.wait for each in self._queries):
+            if any(each.lock and each.lock.wait for each in self._queries):
                 raise
         for table in (each for lock in self.locks.values() for each in lock.tables):
             if table.schema.followed:
                 require_writable(table.schema)
 
     def _operators(self) -> dict[Query, Lock]:
-        return {each: lock_of(each, is_postgres=self._context.is_postgres) for each in self._queries}
+        return {each: lock_of(each) for each in self._queries}
 
     def can_lock(self, transaction: TransactionDispatcher) -> bool:
-        """Return whether they take locks in a transaction, or raise the refusal of PostgreSQL's dialect."""
-        if transaction.mode.locks and not self.locks and self._context.is_postgres:
+        """Return whether they take locks in a transaction, or raise if they would have to and cannot."""
+        if transaction.mode.locks and not self.locks:
             self._operators()
         return transaction.mode.locks and bool(self.locks)
 
@@ -144,7 +144,7 @@ class LockingQuery(SqlPlan):
         values = self.values(params)
 
         def outermost(query: Query) -> Any:
-            if query.lock and (lock := lock_of(query, is_postgres=context.is_postgres)).tables:
+            if query.lock and (lock := lock_of(query)).tables:
                 return LockedRows(context, lock).run(run, transaction, values)
             return plan_part(context, query).uncut.run(run, params)
 

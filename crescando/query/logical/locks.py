@@ -87,17 +87,17 @@ def _strengthened(root: plan.Operator, clause: RowLock) -> plan.Operator:
     return walk.transformed(root, converted)
 
 
-def lock_of(query: plan.Query, *, is_postgres: bool) -> Lock:
+def lock_of(query: plan.Query) -> Lock:
     """Return the operator for a query's clause. Raises `NotSupportedError` if it cannot lock rows."""
-    return _Identities(query, is_postgres).lock()
+    return _Identities(query).lock()
 
 
 class _Identities:
     """Passes the identities of rows from their scans to the outputs of a locking query."""
 
-    def __init__(self, query: plan.Query, is_postgres: bool) -> None:
+    def __init__(self, query: plan.Query) -> None:
         assert query.lock is not None
-        self._root, self._clause, self._is_postgres = query, query.lock, is_postgres
+        self._root, self._clause = query, query.lock
         self._is_repeatable = is_repeatable(query)
         self._is_in_view = False
         self._tables: list[LockedTable] = []
@@ -108,10 +108,8 @@ class _Identities:
         query = self._query(replace(self._root, lock=None), self._clause, is_optional=False)
         if self._unmatched:
             name = min(self._unmatched)
-            if self._is_postgres:
-                problem = f'relation "{name}" in {self._clause.sql} clause not found in FROM clause'
-                raise query.location.error(problem, "42P01")
-            raise self._refusal(f"for {name!r}", "name an item of FROM")
+            problem = f'relation "{name}" in {self._clause.sql} clause not found in FROM clause'
+            raise query.location.error(problem, "42P01")
         return Lock(query, len(self._root.names), self._tables, self._is_repeatable)
 
     def _refusal(self, place: str, fix: str) -> NotSupportedError:
@@ -124,7 +122,7 @@ class _Identities:
         if pipeline.project is None and isinstance(pipeline.source, plan.SubqueryScan):
             source, fields = self._through(pipeline.source, lock, is_optional=is_optional)
         elif isinstance(pipeline.source, plan.SetOperation):
-            if self._is_postgres and self._is_in_view:  # PostgreSQL accepts this, and locks nothing.
+            if self._is_in_view:  # PostgreSQL accepts this, and locks nothing.
                 return query
             for each in pipeline.source.operands:
                 self._query(each, lock, is_optional=is_optional)
@@ -168,7 +166,7 @@ class _Identities:
         match source:
             case plan.SubqueryScan(common=None):
                 return self._through(source, lock, is_optional=is_optional)
-            case plan.SubqueryScan() if is_named or not self._is_postgres:
+            case plan.SubqueryScan() if is_named:
                 raise self._refusal("for a WITH query", "move the clause into that query")
             case plan.Scan() if not is_system_table(source.schema):
                 names = identity_columns(source.schema)

@@ -1,4 +1,4 @@
-"""Translates a session's statements of PostgreSQL's dialect, and runs them through its `Executor`.
+"""Translates a session's statements, and runs them through its `Executor`.
 
 A translation runs only on the definitions that it was made for. If one of them has changed, the attempt has
 no effect, and the statement is translated again.
@@ -46,6 +46,7 @@ from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
+from crescando.query.postgres.settings import Setting
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import DataType, TableSchema
 from crescando.sql.bound import Source, parsed_from
@@ -53,7 +54,6 @@ from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
-from crescando.sql.parser.reuse import REUSE
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.statements import Translated
@@ -67,25 +67,22 @@ T = TypeVar("T")
 _TEMPORARY = re.compile(r"\b(?:temp|temporary|pg_temp)\b")
 _TRANSLATED = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "select ", "insert ", "update ", "delete ")
 _COMMANDS = frozenset(
-    ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "start")
+    ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "show", "start")
 )
 
 
-def command_of(text: str) -> Control | SetClock | str | None:
-    """Return a parsed command, or a setting for the store; None for a statement to translate."""
+def command_of(text: str) -> Control | SetClock | Setting | None:
+    """Return a parsed command, or None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
     if text.startswith(_TRANSLATED):
         return None
     first = next(scan(text, POSTGRES), None)
-    if first is None or first.kind != "word":
+    if first is None or first.kind != "word" or first.value not in _COMMANDS:
         return None
-    if first.value == "show" and REUSE in text.lower():
-        return text[first.start :]
-    if first.value not in _COMMANDS:
-        return None
-    # Leading comments are dropped, because the store's do not nest.
-    return parse_control(text, POSTGRES) or parse_setting(text) or text[first.start :]
+    if first.value == "show":
+        return Setting.parse(text)
+    return parse_control(text) or parse_setting(text) or Setting.parse(text)
 
 
 def _may_create_temporary(text: str) -> bool:
@@ -120,7 +117,7 @@ def _batches(
     return [(source, [x.values for x in group]) for source, group in groupby(bound, attrgetter("source"))]
 
 
-class _Dialect:
+class _Translations:
     """The caches that a session shares with its subsessions and transactions."""
 
     def __init__(self) -> None:
@@ -165,20 +162,22 @@ class _Dialect:
 
 
 class PostgresExecutor:
-    """The methods of `Executor` for PostgreSQL's dialect."""
+    """Executes the SQL of a session, a transaction or a pinned snapshot."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor, self._home = executor, executor.dispatcher.home
         shared = executor.dispatcher.root.shared
-        self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
+        self._translations: _Translations = shared.get("postgres") or shared.setdefault(
+            "postgres", _Translations()
+        )
 
     @property
     def clock(self) -> Clock:
         """The time zone and the search path that the next statement would see."""
-        return self._dialect.clocks.of(self._executor.dispatcher)
+        return self._translations.clocks.of(self._executor.dispatcher)
 
     def _clock(self, text: str) -> Clock:
-        clocks, dispatcher = self._dialect.clocks, self._executor.dispatcher
+        clocks, dispatcher = self._translations.clocks, self._executor.dispatcher
         path = (clock := clocks.of(dispatcher)).path
         # This cannot wait for the translation, since statements that are queued behind it need the schema.
         if not path.temporary and (TEMPORARY in path.items or _may_create_temporary(text)):
@@ -195,7 +194,7 @@ class PostgresExecutor:
         may_stream: bool = False,
         may_write: bool = True,
     ) -> Any:
-        """Execute a statement; see `Executor.run`."""
+        """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
         try:
             return self._run(text, params, timeout_s, may_stream, may_write)
         except PostgresError as error:
@@ -211,9 +210,9 @@ class PostgresExecutor:
                 return self._clock(text).run(self._executor.run_control, command, params, timeout_s)
             return self._executor.run_control(command, params, timeout_s)
         if isinstance(command, SetClock):
-            return self._dialect.clocks.apply(self._executor.dispatcher, command)
+            return self._translations.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
-            return self._executor.run(command, params, timeout_s)
+            return command.apply(self._executor.dispatcher)
         parameters = Parameters.of(text := requoted(text), params)
         if timeout_s is None and (known := self._repeated(text, parameters)) is not None:
             refuse_blocking()
@@ -252,10 +251,12 @@ class PostgresExecutor:
                 return self._clock(text).run(executor.submit_control, command, params)
             return executor.submit_control(command, params)
         if isinstance(command, SetClock):
-            self._dialect.clocks.apply(executor.dispatcher, command)
+            self._translations.clocks.apply(executor.dispatcher, command)
             return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         if command is not None:
-            return executor.submit(command, params)
+            if (shown := command.apply(executor.dispatcher)) is not None:
+                return Answered(executor.dispatcher, shown)
+            return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
         parameters, dispatcher = Parameters.of(text := requoted(text), params), executor.dispatcher
         if planned_for is None and (known := self._repeated(text, parameters)) is not None:
             try:
@@ -278,7 +279,7 @@ class PostgresExecutor:
         if known is None or dispatcher is not self._home or not executor.is_idle:
             return None
         is_current = known.catalog is dispatcher.catalog()
-        return known if is_current and known.clock is self._dialect.clocks.of(dispatcher) else None
+        return known if is_current and known.clock is self._translations.clocks.of(dispatcher) else None
 
     def _remember(self, text: str, parameters: Parameters, translated: Translated, catalog: Catalog) -> None:
         """Keep the plan of a statement that has just started outside a transaction, if it `may_repeat`."""
@@ -286,7 +287,7 @@ class PostgresExecutor:
             return
         plan, clock = (
             self._executor.kept_plan(translated.source, catalog),
-            self._dialect.clocks.of(self._home),
+            self._translations.clocks.of(self._home),
         )
         _, zone, _, path = CLOCK.get()
         if plan is not None and plan.is_immediate and (clock.zone, clock.path) == (zone, path):
@@ -312,7 +313,7 @@ class PostgresExecutor:
         )
 
     def _bind(self, statement: Submitted, catalog: Catalog) -> _Bound:
-        return self._dialect.bind(
+        return self._translations.bind(
             statement.text, statement.parameters, verified(catalog, statement.planned_for)
         )
 
@@ -346,10 +347,8 @@ class PostgresExecutor:
 
     def _describe(self, text: str, given: ParameterTypes | None) -> Description:
         self._executor.dispatcher.check_usable()
-        if isinstance(command := command_of(text), str) and REUSE in command.lower():
-            return self._executor.describe(command, given)
-        if command is not None:
-            return Description((), ())
+        if (command := command_of(text)) is not None:
+            return Description((), command.columns if isinstance(command, Setting) else ())
         statement = numbered(text := requoted(text))
         numbers = (int(each.value[:9]) for each in scan(statement.text, POSTGRES) if each.kind == "parameter")
         keys: Sequence[int | str] = statement.names or range(max(numbers, default=0))
@@ -359,7 +358,7 @@ class PostgresExecutor:
         with self._executor.dispatcher.on_cached_catalog():
             catalog = self._executor.catalog()
             translated = self._clock(text).run(
-                self._dialect.translate_without_values, text, declared, catalog
+                self._translations.translate_without_values, text, declared, catalog
             )
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         stored = self._executor.describe(translated.source, types)
@@ -376,7 +375,7 @@ class PostgresExecutor:
         run = self._executor.new_run(None)
 
         def define(catalog: Catalog) -> TableSchema:
-            translated = self._dialect.translate(text, (), catalog)
+            translated = self._translations.translate(text, (), catalog)
             return view_of(PlanContext(run.dispatcher.home, parsed_from(translated.source), catalog))
 
         view: TableSchema = self._clock(text).run(self._translating, run, text, define)
@@ -414,7 +413,7 @@ class PostgresExecutor:
             raise self._classified(error, text) from None
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
-        translated, source, values = self._dialect.bind(text, parameters, catalog)
+        translated, source, values = self._translations.bind(text, parameters, catalog)
         needs_refresh = translated.needs_refresh or translated.calls_source
         if needs_refresh and translated.kind != "ddl" and not translated.is_current(run.catalog()):
             raise TableChangedError
@@ -427,10 +426,10 @@ class PostgresExecutor:
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
         # Values of other types can need another translation, and so another request.
         batches: list[tuple[Source, list[Any]]] = []
-        translated = None if sets else self._dialect.translate_without_values(text, (), catalog)
+        translated = None if sets else self._translations.translate_without_values(text, (), catalog)
         for _, (first, *others) in groupby(sets, attrgetter("oids", "are_named")):
-            translated = self._dialect.bind(text, first, catalog).translated
-            explain = partial(self._dialect.explain, text, first.oids, catalog)
+            translated = self._translations.bind(text, first, catalog).translated
+            explain = partial(self._translations.explain, text, first.oids, catalog)
             batches += _batches(translated, [first, *others], explain)
         assert translated is not None
         run.planned_for, run.text = translated.used, text

@@ -305,24 +305,20 @@ def _pushed_down(tests: Sequence[Expr], scan: plan.SubqueryScan) -> tuple[plan.Q
     return inner.with_root(walk.with_row_filter(inner, pushed)), kept
 
 
-def _filtered(tests: Sequence[Expr], scan: plan.SubqueryScan, *, enters_unions: bool) -> plan.Query:
+def _filtered(tests: Sequence[Expr], scan: plan.SubqueryScan) -> plan.Query:
     """Return the query of a scan, with those conditions on its fields that can precede its effects."""
     query = scan.query
-    if not (enters_unions and isinstance(query.root, plan.SetOperation) and only_appends(query.root)):
+    if not (isinstance(query.root, plan.SetOperation) and only_appends(query.root)):
         return _pushed_down(tests, scan)[0]
-    operands = [
-        _filtered(tests, replace(scan, query=unwrapped(each)), enters_unions=True)
-        for each in query.root.operands
-    ]
+    operands = [_filtered(tests, replace(scan, query=unwrapped(each))) for each in query.root.operands]
     return query.with_root(replace(query.root, operands=operands))
 
 
-def with_filters_below_effects(root: plan.Query, *, enters_unions: bool) -> plan.Query:
+def with_filters_below_effects(root: plan.Query) -> plan.Query:
     """Return a plan whose subqueries of FROM make no calls for the rows that their readers reject.
 
     ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs) j WHERE id < 3`` becomes
     ``SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM jobs WHERE id < 3) j WHERE id < 3``.
-    Only set `enters_unions` if the operands of each UNION ALL have its types, which a condition can rely on.
     """
     root = copied(root)
     pending = [root]
@@ -333,7 +329,7 @@ def with_filters_below_effects(root: plan.Query, *, enters_unions: bool) -> plan
             if isinstance(scan, plan.SubqueryScan) and not (step.is_left or scan.common):
                 tests = [*step.conditions, *walk.tests_of(query.pipeline.row_filter)]
                 if tests and has_effect(scan.query):
-                    filtered = replace(scan, query=_filtered(tests, scan, enters_unions=enters_unions))
+                    filtered = replace(scan, query=_filtered(tests, scan))
                     query.rewrite(walk.replaced(query.root, scan, filtered))
         common = used_tables([query])
         pending += (each for each in walk.children(query) if each not in common)

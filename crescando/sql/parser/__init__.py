@@ -13,7 +13,6 @@ from crescando.sql.lexer import Scanner
 from crescando.sql.parser.definitions import Parser
 from crescando.sql.parser.elements import SCHEMAS
 from crescando.sql.parser.namespaces import SchemaParser
-from crescando.sql.parser.reuse import read_reuse
 from crescando.sql.tree import WRITES, Node, Parsed
 
 __all__ = ["SCHEMAS", "Parser", "parse", "quote_name"]
@@ -63,8 +62,6 @@ def parse(text: str) -> Parsed:
     if is_explain and option.is_word("format", *_DDL):
         raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
     first = cursor.peek().text.lower()
-    if first in ("set", "reset", "show") and not is_explain and (setting := read_reuse(cursor)) is not None:
-        return Parsed(text, setting.linked(), keys, is_explain, cursor.locks)
     if first in _OTHER_STATEMENTS:
         raise cursor.unsupported(first.upper(), _OTHER_STATEMENTS[first])
     if first not in ("select", "with", "values", "(", "replace", *WRITES, *_DDL):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Literal
 
 from crescando.errors import NotSupportedError, PostgresError
-from crescando.sql.dialects import CRESCANDO, POSTGRES, Dialect
+from crescando.sql.dialects import POSTGRES
 from crescando.sql.parser.cursor import Cursor
 
 Verb = Literal[
@@ -19,7 +18,6 @@ Modes = tuple[tuple[str, str], ...]
 
 LEVELS = ("serializable", "repeatable read", "read committed", "read uncommitted")
 
-_START = re.compile(r"\s*(begin|start|commit|end|rollback|abort|savepoint|release|set|--|/\*)", re.IGNORECASE)
 _VERBS: dict[str, Verb] = {
     "begin": "begin",
     "start": "begin",
@@ -43,15 +41,10 @@ _CACHED_LENGTH_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class ConstraintRef:
-    """A name in SET CONSTRAINTS. Unless it `is_exact`, it matches in any case."""
+    """A name in SET CONSTRAINTS."""
 
     schema: str
     name: str
-    is_exact: bool
-
-    def matches(self, name: str) -> bool:
-        """Return whether it means a constraint with this name."""
-        return name == self.name or (not self.is_exact and name.lower() == self.name.lower())
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,21 +72,18 @@ class Control:
         return None if state is None else state == "on"
 
 
-def parse_control(text: str, dialect: Dialect = CRESCANDO) -> Control | None:
+def parse_control(text: str) -> Control | None:
     """Parse a statement for a session of the store; return None if it does not control a transaction."""
-    if not (isinstance(text, str) and _START.match(text)):
-        return None
-    is_cached = dialect is POSTGRES and len(text) <= _CACHED_LENGTH_MAX
-    return _cached(text) if is_cached else _parsed(text, dialect)
+    return _cached(text) if len(text) <= _CACHED_LENGTH_MAX else _parsed(text)
 
 
 @lru_cache(maxsize=256)
 def _cached(text: str) -> Control | None:
-    return _parsed(text, POSTGRES)
+    return _parsed(text)
 
 
-def _parsed(text: str, dialect: Dialect) -> Control | None:
-    cursor = Cursor.of(text, dialect)
+def _parsed(text: str) -> Control | None:
+    cursor = Cursor.of(text, POSTGRES)
     verb = _VERBS.get(cursor.key(), "set transaction")
     try:
         control = read_control(cursor)
@@ -122,7 +112,7 @@ def read_control(cursor: Cursor) -> Control | None:
     if not (word := cursor.accept(*_VERBS)):
         return None
     verb = _VERBS[word]
-    if word == "start" and cursor.is_postgres:
+    if word == "start":
         cursor.expect("transaction")
     elif verb in ("begin", "commit", "rollback"):
         cursor.accept("work", "transaction")
@@ -140,8 +130,7 @@ def read_control(cursor: Cursor) -> Control | None:
     else:
         if verb != "savepoint" and cursor.key(1) not in ("", ";"):
             cursor.accept("savepoint")
-        is_folded = cursor.peek().kind == "word" and not cursor.is_postgres
-        control = Control(verb, cursor.label().lower() if is_folded else cursor.label())
+        control = Control(verb, cursor.label())
     cursor.finish()
     return control
 
@@ -151,8 +140,7 @@ def _constraint(cursor: Cursor) -> ConstraintRef:
     if cursor.key(1) == ".":
         schema = cursor.label()
         cursor.expect(".")
-    is_exact = cursor.is_postgres or cursor.peek().kind != "word"
-    return ConstraintRef(schema, cursor.label(), is_exact)
+    return ConstraintRef(schema, cursor.label())
 
 
 def read_modes(cursor: Cursor, *, is_required: bool = False) -> Modes:

@@ -54,13 +54,14 @@ class Parser(Alterations):
             **dict.fromkeys(("alter table", "alter view", "alter index"), self.alter),
             **dict.fromkeys(("drop table", "drop view", "drop index", "truncate"), self._drop),
             **dict.fromkeys(("analyze", "analyse", "vacuum", "reindex"), self._maintenance),
-            **dict.fromkeys(("set", "pragma"), self._setting),
             "comment": self._comment,
         }
         start = self.peek().start
         if self._is_owner_change():
             self.source(";")
             return Node("owner", start)
+        if self.accept("pragma"):
+            return self.setting("pragma")
         if not (phrase := self.accept(*readers)):
             raise self._refusal()
         verb, *words = phrase.replace("analyse", "analyze").split()
@@ -290,12 +291,11 @@ class Parser(Alterations):
         table.args["columns"] = self.identifiers() if self.key() == "(" else []
         return table
 
-    def _setting(self, node: Node) -> None:
-        """Read SET or PRAGMA. The node's value is the words and constants after the name."""
-        self.accept("session", "local", "main .")
-        node.start = self.peek().start
-        name = "timezone" if self.accept("time zone") else self.content(self.take()).lower()
-        node.args["this"] = identifier(name)
+    def setting(self, key: str) -> Node:
+        """Read what follows SET or PRAGMA. The node's value is the words and constants after the name."""
+        self.accept("main .")
+        name = self.take()
         self.accept("=", "to")
         tokens = [self.take() for _ in range(self.find(";"))]
-        node.value = [self.content(each).lower() for each in tokens if each.kind != "operator"]
+        values = [each.value.lower() for each in tokens if each.kind != "operator"]
+        return Node(key, name.start, values, this=identifier(name.value.lower()))
