@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
+from functools import partial, reduce
 from typing import Any, ClassVar, NoReturn
 
 from crescando.common.dates import dt
@@ -230,7 +231,14 @@ class Expr:
     # Functions.
     def cast(self, kind: DataType | str) -> Expr:
         """Convert to another type. A value that does not fit causes an error for its row."""
-        return Call("cast", (self,), data_type(kind))
+        return self.engine_cast(data_type(kind))
+
+    def engine_cast(self, kind: DataType) -> Expr:
+        """Apply the engine's conversion, which truncates numbers. Plans and stored definitions use it.
+
+        :meta private:
+        """
+        return Call("cast", (self,), kind)
 
     def lower(self) -> Expr:
         """Convert a string to lower case."""
@@ -262,11 +270,11 @@ class Expr:
 
     def trunc(self, unit: str) -> Expr:
         """Truncate a date or timestamp to its year, quarter, month, week, day, hour, minute or second."""
-        return call(f"trunc_{_unit(unit, TRUNC_UNITS)}", self)
+        return call(trunc_operator(unit), self)
 
     def extract(self, unit: str) -> Expr:
         """Return a field: a unit of `trunc`, dow (0 is Sunday), isodow, doy, isoyear or epoch."""
-        return call(f"extract_{_unit(unit, EXTRACT_FIELDS)}", self)
+        return call(extract_operator(unit), self)
 
     # Output.
     def alias(self, name: str) -> Aliased:
@@ -280,6 +288,21 @@ class Expr:
     def asc(self) -> Ordering:
         """Sort by this expression in ascending order, NULLs first."""
         return Ordering(self, False)
+
+
+def trunc_operator(unit: str) -> str:
+    """Return the engine's operator that truncates to a unit, or raise `PredicateError`."""
+    return f"trunc_{_unit(unit, TRUNC_UNITS)}"
+
+
+def extract_operator(field: str) -> str:
+    """Return the engine's operator that extracts a field, or raise `PredicateError`."""
+    return f"extract_{_unit(field, EXTRACT_FIELDS)}"
+
+
+def concatenation(*strings: Operand) -> Expr:
+    """Join strings with the engine's ``||``."""
+    return reduce(partial(call, "concat"), map(lit, strings))
 
 
 def _unit(unit: str, known: tuple[str, ...]) -> str:

@@ -26,7 +26,10 @@ from crescando.expressions.expression import (
     Literal,
     Placeholder,
     call,
+    concatenation,
     connect,
+    extract_operator,
+    trunc_operator,
 )
 from crescando.expressions.interval import interval, parse_interval
 from crescando.schema import DataType
@@ -81,13 +84,13 @@ _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
     **{name: _direct(op) for name, op in _OPERATOR_OF.items()},
     **{f"{op}_from": (2, 2, partial(_swapped, op)) for op in ("trim", "ltrim", "rtrim")},
     "position": (2, 2, partial(_swapped, "strpos")),
-    "concat": (1, 64, f.concat),
+    "concat": (1, 64, concatenation),
     "ifnull": (2, 2, f.coalesce),
     "if": (3, 3, partial(call, "case")),
-    "date": (1, 1, lambda x: x.cast(DataType.DATE)),
+    "date": (1, 1, lambda x: x.engine_cast(DataType.DATE)),
     "date_sub": (2, 2, lambda x, amount: f.date_add(x, -amount)),
-    "date_trunc": (2, 2, lambda unit, x: x.trunc(_string(unit, "the unit"))),
-    "date_part": (2, 2, lambda unit, x: x.extract(_string(unit, "the field"))),
+    "date_trunc": (2, 2, lambda unit, x: call(trunc_operator(_string(unit, "the unit")), x)),
+    "date_part": (2, 2, lambda unit, x: call(extract_operator(_string(unit, "the field")), x)),
     "interval": (1, 2, _interval),
     **{name: (0, 0, partial(call, name)) for name in DRAWS},
     "now": (0, 0, partial(call, "current_timestamp")),
@@ -255,7 +258,7 @@ class Translator:
         return Call("case", (*branches, Literal(None) if default is None else self.expression(default)))
 
     def _cast(self, node: Node) -> Expr:
-        return self.expression(node.this).cast(node.args["to"].value)
+        return self.expression(node.this).engine_cast(node.args["to"].value)
 
     def _function(self, node: Node) -> Expr:
         name = "date_part" if node.this == "extract" else node.this

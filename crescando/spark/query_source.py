@@ -23,9 +23,9 @@ from crescando.client.bulk.rows import decode_columns, encode_columns
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import Page
 from crescando.errors import ReadFailedError, SpecError
-from crescando.expressions.binder.arguments import expr
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, connect
+from crescando.expressions.parser import parse_expression
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.pins import PART_BYTES
 from crescando.schema import DataType
@@ -177,10 +177,10 @@ class QuerySource:
         if isinstance(where, Expr):
             raise SpecError(f"{view.name!r} is a view: pass the predicate as an SQL string")
         if where is not None:
-            check_where(view, expr(where))
+            check_where(view, parse_expression(where))
             # A line break ends any comment.
             self._relation = f"(SELECT * FROM {self._relation} WHERE {where}\n) AS matching"
-            if has_draws(expr(where)):
+            if has_draws(parse_expression(where)):
                 self._own_order = None
 
     @property

@@ -22,10 +22,10 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.sorting import sorted_rows
 from crescando.client.futures.waiting import checked_timeout
 from crescando.errors import CrescandoError, SpecError
-from crescando.expressions.binder.arguments import expr
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import with_fixed_draws
 from crescando.expressions.expression import Expr, Ordering, col, connect
+from crescando.expressions.parser import parse_expression
 from crescando.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinTicket
 from crescando.schema import DataType
 from crescando.spark.arrow import answer_batches
@@ -86,7 +86,7 @@ class ReadPartition:
 
 def parse_where(where: str | Expr | None) -> Expr | None:
     """Parse a predicate string on the driver, so that syntax errors are reported before any task starts."""
-    return expr(where) if isinstance(where, str) else where
+    return parse_expression(where) if isinstance(where, str) else where
 
 
 class TableSource:

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from crescando.catalog.constraints import quoted
-from crescando.expressions.binder.arguments import expr
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import Expr
+from crescando.expressions.parser import parse_expression
 from crescando.schema import DataType
 
 _SHOWN_CHARACTERS = 200
@@ -25,7 +25,7 @@ class Fragment:
 
     @property
     def expression(self) -> Expr:
-        return expr(self.sql, self.params)
+        return parse_expression(self.sql, self.params)
 
     def __str__(self) -> str:
         shown = as_sql(self.expression)

@@ -128,9 +128,9 @@ def _sources(old: TableSchema, new: TableSchema, alteration: Alteration) -> dict
             sources[column.name] = parse_where(column.generated)
         elif column.name in alteration.using:
             using = expression_of(alteration.using[column.name], 0, old.column_names)
-            sources[column.name] = using.cast(column.type)
+            sources[column.name] = using.engine_cast(column.type)
         elif stored is not None:
-            sources[column.name] = col(stored.name).cast(column.type)
+            sources[column.name] = col(stored.name).engine_cast(column.type)
         elif (filler := alteration.filler(column)).type is column.type:
             sources[column.name] = default_expression(filler)
         else:

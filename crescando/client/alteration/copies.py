@@ -177,10 +177,12 @@ def _converted(
     defaults: dict[str, ColumnDef] = {}
     for column in new.columns:
         if column.name in using:
-            sources[column.name] = expression_of(using[column.name], 0, old.column_names).cast(column.type)
+            sources[column.name] = expression_of(using[column.name], 0, old.column_names).engine_cast(
+                column.type
+            )
         elif (stored := old.column_by_id(column.id)) is not None:
             value = col(stored.name)
-            sources[column.name] = value if stored.type is column.type else value.cast(column.type)
+            sources[column.name] = value if stored.type is column.type else value.engine_cast(column.type)
         elif (filler := alteration.filler(column)).identity is not None:
             identities[column.name] = filler.identity
         else:

@@ -207,7 +207,7 @@ def _of_numbers(column: ColumnDef, numbers: list[list[int]]) -> Column:
     rows = RowEvaluator(list(map(str, range(len(numbers)))), results, "DEFAULT", {NOW.key: current_time()})
     zone = CLOCK.get().zone
     expression = _expression(with_calls_as_columns(column.default), zone)
-    return rows.compute(_at_local_time(expression, column.type, zone).cast(column.type))
+    return rows.compute(_at_local_time(expression, column.type, zone).engine_cast(column.type))
 
 
 def check_not_supplied(schema: TableSchema, rows: TypedRows, overrides_identity: bool = False) -> None:
@@ -243,11 +243,11 @@ def _parsed(default: str, kind: DataType, zone: str) -> tuple[Expr, Column | Non
         default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
     expression = _expression(default or "NULL", zone)
     if _reads_clock(expression) or has_draws(expression):
-        return _at_local_time(expression, kind, zone).cast(kind), None
+        return _at_local_time(expression, kind, zone).engine_cast(kind), None
     try:
         value = _evaluated(expression, kind, None)
     except TypeMismatchError:
-        value = _evaluated(expression.cast(kind), kind, None)
+        value = _evaluated(expression.engine_cast(kind), kind, None)
     return Literal(python_values(value)[0]), value
 
 
@@ -276,7 +276,7 @@ def _at_local_time(default: Expr, kind: DataType, zone: str) -> Expr:
 
     def localized(part: Expr) -> Expr:
         return (
-            local.cast(DataType.DATE)
+            local.engine_cast(DataType.DATE)
             if _clock_name(part) == "current_date"
             else with_children(part, localized)
         )
@@ -287,7 +287,7 @@ def _at_local_time(default: Expr, kind: DataType, zone: str) -> Expr:
         case "current_timestamp", "date" | "timestamp_ntz" if zone:
             return local
         case "current_date", "timestamp" if zone:
-            return call("from_local", local.trunc("day"), definition)
+            return call("from_local", call("trunc_day", local), definition)
     return localized(default) if zone else default
 
 

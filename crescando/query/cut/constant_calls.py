@@ -46,11 +46,11 @@ class ConstantCalls(PlanCopier):
                 assert callable(routine.body)
                 name = f"{routine.name}{list(map(identity_of, call.arguments))}"
                 if name not in self.calls:
-                    strings = [each.cast(DataType.STRING) for each in call.arguments]
+                    strings = [each.engine_cast(DataType.STRING) for each in call.arguments]
                     query = selecting(plan.OneRow(()), strings, term.location)
                     parameter = Placeholder(f"\0call {len(self.calls)}")
                     self.calls[name] = _Call(parameter, routine.body, Remainder(query, {}, Typing({}).kept))
-                return self.calls[name].parameter.cast(DataType.STRING)
+                return self.calls[name].parameter.engine_cast(DataType.STRING)
         return super().term(term)
 
     def add_results(self, run: StatementRun, values: ParamValues) -> None:

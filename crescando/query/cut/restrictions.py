@@ -90,7 +90,9 @@ class KeyFilter:
     def bucket(self) -> Expr:
         """Return the number of a row's bucket."""
         probe, kind = self.test.probe, self._border_type
-        return call("array_bucket", probe.cast(kind), Placeholder(self._borders).cast(array_type(kind)))
+        return call(
+            "array_bucket", probe.engine_cast(kind), Placeholder(self._borders).engine_cast(array_type(kind))
+        )
 
     @property
     def _border_type(self) -> DataType:

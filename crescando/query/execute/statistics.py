@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from crescando.expressions.expression import Expr, Literal, call, connect
 from crescando.schema import DataType
 
-_NULL = Literal(None).cast(DataType.FLOAT64)
+_NULL = Literal(None).engine_cast(DataType.FLOAT64)
 
 
 def statistic(

@@ -62,7 +62,7 @@ def self_typed(term: Expr, column: TypedColumn) -> Expr | None:
     if isinstance(term, ColumnName) or (isinstance(term, Call) and term.op == "cast"):
         return term
     is_typed = walk.is_self_typed(term) and not column.type.is_float and bool(references(term))
-    return term if is_typed else term.cast(column.type)
+    return term if is_typed else term.engine_cast(column.type)
 
 
 def definitions_of(scan: plan.SubqueryScan, term: Expr, typing: Typing) -> dict[plan.Field, Expr] | None:

@@ -228,7 +228,7 @@ class Typing:
         typer = ExpressionTyper(self.values)
         expression = self._over_inputs(term, typer, wanted)
         if wanted is not None and wanted is not _BOOL:
-            expression = expression.cast(wanted)
+            expression = expression.engine_cast(wanted)
         typed = typer.typed(expression, is_predicate=wanted is _BOOL)
         if any(walk.is_clock(cast(plan.Reference, each).target) for each in references(term)):
             typed.slots = None  # It has the time as a literal.

@@ -122,7 +122,7 @@ class ConflictUpdate:
             return all_of(ColumnName(name) == cell for name, cell in cells.items())
 
         def proposed(column: ColumnName) -> Expr:
-            return cells[column.name].cast(self._schema.column(column.name).type)
+            return cells[column.name].engine_cast(self._schema.column(column.name).type)
 
         pairs = ((each, with_columns(each, proposed)) for each in key.expressions)
         return all_of(
@@ -139,7 +139,9 @@ class ConflictUpdate:
                 return column
             self._used.add(column.name)
             kind = self._schema.column(column.name).type
-            *others, last = (Placeholder(_key(column.name, index)).cast(kind) for index in range(width))
+            *others, last = (
+                Placeholder(_key(column.name, index)).engine_cast(kind) for index in range(width)
+            )
             branches = [each for pair in zip(matches, others, strict=False) for each in pair]
             return Call("case", (*branches, last)) if others else last
 

@@ -34,7 +34,7 @@ class Failure(NamedTuple):
     def replacement(self, subquery: plan.Subquery, column: int = 0) -> Expr:
         """Return the expression that takes the place of the subquery."""
         kind = self.types[column] if subquery.form == "VALUE" else DataType.BOOL
-        null = Literal(None).cast(array_type(self.types[0]) if subquery.form == "ARRAY" else kind)
+        null = Literal(None).engine_cast(array_type(self.types[0]) if subquery.form == "ARRAY" else kind)
         return Call("case", (call("width_bucket", 0.0, 0.0, 1.0, 0).is_null(), null, null))
 
 

@@ -111,7 +111,11 @@ class JoinedInput:
 
     def _exact(self, name: str, column: Expr) -> Expr:
         """Return a key that differs whenever the stored values of a column do, as for 5 and 5.0."""
-        return column.cast(DataType.STRING) if self._schema.column(name).type.descriptor.canonical else column
+        return (
+            column.engine_cast(DataType.STRING)
+            if self._schema.column(name).type.descriptor.canonical
+            else column
+        )
 
     def rows(self, answer: Answer) -> SelectedRows:
         """Divide the result of `query`."""

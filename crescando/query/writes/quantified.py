@@ -14,15 +14,15 @@ from crescando.client.data.answer import Answer
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
-from crescando.expressions.expression import Expr, InList, Literal, call
-from crescando.expressions.functions import all_of, any_of, concat, when
+from crescando.expressions.expression import Expr, InList, Literal, call, concatenation
+from crescando.expressions.functions import all_of, any_of, when
 from crescando.schema import DataType
 from crescando.sql.constant import normalise, physical, units_of
 
 _BRANCHES_MAX = 32
 """With more distinct values than this, rows are looked up by one string key instead of an OR of branches."""
 
-_UNKNOWN = Literal(None).cast(DataType.BOOL)
+_UNKNOWN = Literal(None).engine_cast(DataType.BOOL)
 
 Row = tuple[Any, ...]
 
@@ -70,7 +70,7 @@ def _comparable(tested: LeftOperand, kind: DataType, values: list[Any]) -> tuple
     """Compare an exact number with a float as float64, as a query does."""
     term, own = tested
     if own.is_numeric and not own.is_float and kind.is_float:
-        return _KeyColumn(term.cast(DataType.FLOAT64), None), values
+        return _KeyColumn(term.engine_cast(DataType.FLOAT64), None), values
     if own.is_float and (kind.is_exact or kind.is_wide_decimal):
         return _KeyColumn(term, None), [x if x is None else float(x) for x in values]
     has_key = (own.is_exact and kind.is_exact) or (own is kind and not own.is_float and not own.is_packed)
@@ -110,7 +110,7 @@ def _by_key(columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: boo
     kinds = [each.key_type for each in columns if each.key_type]
     parts = [x for each, kind in zip(columns, kinds, strict=True) for x in (_key_term(each.term, kind), ",")]
     keys = tuple("".join(f"{x}," for x in map(_key_value, row, kinds)) for row in rows if None not in row)
-    found = [InList(concat(*parts), keys).is_true()]
+    found = [InList(concatenation(*parts), keys).is_true()]
     # Where either side is NULL, a match of the other columns makes the result unknown.
     for at, column in enumerate(columns if has_unknown else ()):
         nulls = [row for row in rows if row[at] is None]
@@ -121,7 +121,7 @@ def _by_key(columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: boo
 
 def _key_term(term: Expr, kind: DataType) -> Expr:
     if kind is DataType.STRING:
-        return concat(term.length(), ":", term)
+        return concatenation(term.length(), ":", term)
     if kind.is_timestamp:
         return call("extract_epoch", term)
     return term

@@ -189,13 +189,13 @@ class RequestTerms(_Terms):
         parameter = Placeholder(self.keys[subquery.query])
         if subquery.form != "VALUE" or not self._are_results_typed:
             return parameter
-        return parameter.cast(GenericTyping().statement(standalone(subquery.query))[0].type)
+        return parameter.engine_cast(GenericTyping().statement(standalone(subquery.query))[0].type)
 
     def _scalar(self, answer: Answer, place: _Place) -> Expr:
         kind = answer.types[0]
         value = Literal(answer.rows()[0][0] if len(answer) else None)
         if kind.is_packed and not kind.is_number:  # No literal has such a type.
-            return value.cast(kind)
+            return value.engine_cast(kind)
         if kind is DataType.STRING and place.is_compared:
             # A query compares this value exactly, whereas a constant would match its normal form too.
             rules = filter(None, map(input_of, self._schema.columns))
@@ -203,7 +203,7 @@ class RequestTerms(_Terms):
                 return call("concat", value, "")
         # Only a float compares differently without its type, and a cast would prevent a lookup by key.
         needs_no_type = place.is_stored or (place.is_compared and not kind.is_float)
-        return value.cast(kind) if self._are_results_typed and not needs_no_type else value
+        return value.engine_cast(kind) if self._are_results_typed and not needs_no_type else value
 
     def _quantified(
         self, subquery: plan.Subquery, tested: Sequence[Expr], answer: Answer, binder: Binder
@@ -213,6 +213,6 @@ class RequestTerms(_Terms):
             kind = binder.projection(term).type
             # The cast keeps the subquery's strings from being normalised as constants are.
             is_string_column = kind is DataType.STRING and isinstance(term, ColumnName)
-            typed.append(LeftOperand(term.cast(kind) if is_string_column else term, kind))
+            typed.append(LeftOperand(term.engine_cast(kind) if is_string_column else term, kind))
         op, quantifier = ("= ANY" if subquery.form == "IN" else subquery.form).split()
         return quantified(typed, op, quantifier == "ALL", answer, is_filter=self._places[subquery].is_filter)

@@ -16,11 +16,11 @@ from typing import NamedTuple
 from crescando.datatypes.temporal.units import DAY
 from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import StatementError
-from crescando.expressions.binder.arguments import expr
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, resolve
 from crescando.expressions.interval import UNITS, parts_of
+from crescando.expressions.parser import parse_expression
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spark import versions
 from crescando.spark.types import spark_type
@@ -100,7 +100,7 @@ def doubts_about(written: str, table: TableSchema) -> Doubts:
     """Examine a predicate on a table or view. Raise `StatementError` unless the store accepts it."""
     # A view does not record which of its columns are normalized. Neither it nor a new table has column ids.
     columns = tuple(map(with_normal_form, table.columns)) if table.view else table.columns
-    expression, bindable = expr(written), TableSchema(table.name, columns, "").with_ids(0)
+    expression, bindable = parse_expression(written), TableSchema(table.name, columns, "").with_ids(0)
     Binder(bindable, {}).predicate(expression)
     examiner = _Examiner(bindable, is_view=bool(table.view))
     for token in _TOKEN.findall(written):
