@@ -604,6 +604,7 @@ class Session:
         RefusedError
             If a foreign key or a view depends on it.
         """
+        refuse_blocking()
         # An outdated catalog could lack the exact name, and offer another table.
         self.drop_table_nowait(self.table_nowait(name).result(timeout_s).name).result(timeout_s)
 
@@ -627,6 +628,7 @@ class Session:
         from crescando.client.alteration.changes import alter_table
         from crescando.client.table import Table
 
+        refuse_blocking()
         old = self.table_nowait(old).result(timeout_s).name
         new = resolve_name(new, self._dispatcher.backend.catalog())
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
