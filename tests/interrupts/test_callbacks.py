@@ -107,6 +107,7 @@ BLOCKING = {
     "sql": lambda store: store.sql(INSERT),
     "sql_many": lambda store: store.sql_many(INSERT, [()]),
     "run_transaction": lambda store: store.run_transaction(lambda tx: tx.sql(INSERT)),
+    "drop_table": lambda store: store.drop_table("journal"),
     "rename_table": lambda store: store.rename_table("journal", "other"),
     "session": lambda store: store.session("other"),
 }
