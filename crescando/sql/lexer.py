@@ -1,4 +1,4 @@
-"""The tokenizer of both dialects, and of the expression strings of the table API.
+"""The tokenizer of SQL, of the store's grammar, and of the expression strings of the table API.
 
 `scan` yields plain tokens. `Scanner` prepares them for the parser: it applies the limits, numbers the
 parameters, and reads long lists of constants as single tokens.
@@ -18,14 +18,14 @@ from crescando.datatypes.registry import DataError
 from crescando.errors import PredicateError, SqlError, StatementError
 from crescando.sql.constant import AssumedUtc, Numeral, parse_date, parse_datetime
 from crescando.sql.dialects import CRESCANDO, Dialect
-from crescando.sql.lexicon import CELL, STRING, unescaped
+from crescando.sql.lexicon import POSTGRES_ROW, STRING, unescaped
 from crescando.sql.tokens import Token, syntax_error
 
 TOKENS_MAX = CRESCANDO.tokens_max
-"""Tokens of one statement in the store's dialect; more raise `SqlError`."""
+"""Tokens of one query in the store's grammar; more raise `SqlError`."""
 
 LENGTH_MAX = 16 << 20
-"""Characters of one statement in the store's dialect; more raise `SqlError`."""
+"""Characters of one query in the store's grammar; more raise `SqlError`."""
 
 NUMBER_MAX = 1_100
 """Maximum characters in a number. The longest float has about 1,080 when written in full."""
@@ -37,11 +37,12 @@ PARAMETERS_MAX = 65_535
 """The highest number of a parameter in PostgreSQL's dialect."""
 
 TEMPLATE_LENGTH_MAX = 8192
-"""The length up to which an INSERT of PostgreSQL's dialect is reused for other literals."""
+"""The length up to which an INSERT is reused for other literals."""
 
 _WORDS = {"null": None, "true": True, "false": False}
 _LOWER = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
-_CELL = re.compile(CELL)
+_FURTHER_ROWS = rf"(?a)(?:\s*+,\s*+{POSTGRES_ROW})++"
+"""Compiled at its first use, which only a long INSERT needs."""
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 _STRING_PART = re.compile(rf"--[^\r\n]*+|({STRING})")
 _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
@@ -57,7 +58,7 @@ class ParameterMarker:
 def scan(text: str, dialect: Dialect, at: int = 0, stop: int = sys.maxsize) -> Iterator[Token]:
     """Yield the tokens between two offsets, without comments.
 
-    A malformed token raises an error in PostgreSQL's dialect, and has the kind ``other`` in the store's.
+    A malformed token raises an error in SQL, and has the kind ``other`` in the store's grammar.
     """
     match, errors, is_postgres = dialect.lexicon.token.match, dialect.lexicon.errors, dialect.is_postgres
     while (found := match(text, at, stop)) and (kind := found.lastgroup) and kind != "end":
@@ -213,8 +214,8 @@ class Scanner:
                     raise SqlError("the quoted name contains NUL", text, token.start)
 
     def _keeps(self, token: Token) -> bool:
-        """Return whether a token of the kind ``other`` is left for the parser to report."""
-        # A trigger or function is refused by name, whatever the syntax of its body.
+        """Return whether a token of the kind ``other`` is left to the reader of the tokens."""
+        # The definitions of a SQLite dump can have operators that only the translation of SQL knows.
         is_unclosed = token.text in ("'", '"', "`", "/*") or (len(token.text) > 1 and token.text[0] == "$")
         is_ddl = bool(self.tokens) and self.tokens[0].is_word("create", "drop", "alter")
         return is_ddl and self.dialect.has_queries and not is_unclosed
@@ -225,33 +226,23 @@ class Scanner:
         return self.dialect.error(problem + fix, self.text, token.start, "54001")
 
     def _may_have_lists(self, first: Token) -> bool:
-        if not first.is_word("insert", "replace"):
-            return False
-        # PostgreSQL's binder needs each row of an upsert, and each literal of a template.
+        # The binder needs each row of an upsert, and each literal of a template.
         is_long = self._end - first.start > TEMPLATE_LENGTH_MAX
-        return not self.dialect.is_postgres or (is_long and not _UPSERT.search(self.text))
+        return is_long and first.is_word("insert", "replace") and not _UPSERT.search(self.text)
 
     def _read_constants(self, previous: Token, depth: int) -> int:
         """Read any constants after a token that may bypass the parser; return where to resume."""
-        at, pattern = previous.end, self.dialect.lexicon.rows
+        at = previous.end
         if not depth and previous.kind == "word":
             is_query = self._clause in ("select", "values")
             self._clause = "select" if is_query else previous.text.lower()
         if depth or self._clause != "values":
             return at
-        if self.dialect.is_postgres:  # The binder converts the rows, since it knows their types.
-            if found := pattern.match(self.text, at, self._end):
-                self.tokens.append(Token("operator", ",", at, ","))
-                self._add_constants(at, found.span())
-            return found.end() if found else at
-        rows: list[list[Any]] = []
-        while previous.text != ")" and (row := pattern.match(self.text, at)) and bool(row[1]) == bool(rows):
-            cells = _CELL.finditer(self.text, at, row.end())
-            rows.append([self._value(cell[0], cell.start()) for cell in cells])
-            at = row.end()
-        if rows:
-            self._add_constants(previous.end, rows)
-        return at
+        if not (found := re.compile(_FURTHER_ROWS).match(self.text, at, self._end)):
+            return at
+        self.tokens.append(Token("operator", ",", at, ","))
+        self._add_constants(at, found.span())  # The binder converts the rows, since it knows their types.
+        return found.end()
 
     def _add_constants(self, start: int, value: object) -> None:
         start = self.text.index("(", start)

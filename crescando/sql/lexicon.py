@@ -1,4 +1,4 @@
-"""The lexical rules of the two dialects, as regular expressions, and the escapes of their strings."""
+"""The lexical rules of SQL and of the store's grammar, as regular expressions, and their string escapes."""
 
 from __future__ import annotations
 
@@ -20,10 +20,6 @@ class Lexicon:
     token : pattern
         Matches space and one token. Its last group is named for the `Token.kind`, for one of `errors`,
         ``unicode`` for a string or name after ``U&``, or ``comment`` for the start of a nesting comment.
-    part : pattern
-        Matches space and a part of a script: the groups ``end``, ``comment``, ``opaque`` or ``plain``.
-    rows : pattern
-        Matches consecutive rows of constants.
     escape : pattern
         Matches an escape in ``E'...'``; see `unescaped`.
     errors : mapping
@@ -33,25 +29,15 @@ class Lexicon:
     def __init__(
         self,
         token: str,
-        part: str,
-        rows: str,
         escape: bytes,
         errors: Mapping[str, tuple[str, str]] | None = None,
     ) -> None:
-        self._token, self._part, self._rows, self._escape = token, part, rows, escape
+        self._token, self._escape = token, escape
         self.errors = errors or {}
 
     @cached_property
     def token(self) -> re.Pattern[str]:
         return re.compile(self._token)
-
-    @cached_property
-    def part(self) -> re.Pattern[str]:
-        return re.compile(self._part)
-
-    @cached_property
-    def rows(self) -> re.Pattern[str]:
-        return re.compile(self._rows)
 
     @cached_property
     def escape(self) -> re.Pattern[bytes]:
@@ -63,16 +49,6 @@ def _opaque(in_word: str, tag: str) -> str:
         rf"""(?<!{in_word}){ESCAPED}|'[^']*+'?|"[^"]*+"?"""
         rf"|(?<!{in_word})(?P<tag>{tag})[\s\S]*?(?:(?P=tag)|\Z)"
     )
-
-
-def _part(space: str, opaque: str) -> str:
-    # The plain part includes simple strings, so that most statements take one match.
-    plain = r"""(?:[^;'"`[$/Ee-]++|[Ee](?!')|'[^']*+'|"[^"]*+"|-(?!-))++"""
-    return rf"{space}*+(?:(?P<end>;|\Z)|(?P<comment>/\*)|(?P<plain>{plain})|(?P<opaque>{opaque}|[\s\S]))"
-
-
-def _row(cell: str) -> str:
-    return rf"\(\s*+(?:{cell})(?:\s*+,\s*+(?:{cell}))*+\s*+\)"
 
 
 # Escapes
@@ -99,7 +75,7 @@ def _escaped_bytes(found: re.Match[bytes]) -> bytes:
     return bytes([int(code, 8 if kind == "octal" else 16) & 0xFF]) if kind in ("octal", "hex") else code
 
 
-# The store's dialect
+# The store's grammar
 
 SPACE = rf"(?:[\s\ufeff]++|{_LINE_COMMENT}|/\*(?:[^*]++|\*(?!/))*+\*/)"
 DOLLAR_TAG = r"\$(?:[^\W\d]\w*+)?\$"
@@ -115,7 +91,6 @@ TYPED = rf"(?i:x|(?:date|timestamp|timestamptz)\s*+){STRING}"
 PARAMETER = r"(?:[?$][1-9][0-9]{0,6}|\?|:[^\W\d]\w*+)(?![0-9])"
 OPAQUE = _opaque(r"\w", DOLLAR_TAG) + rf"|`[^`]*+`?|{BRACKETED}"
 """Matches a string or a quoted name in a script; one that is not closed extends to the end."""
-CELL = rf"[-+]?{NUMBER}|[Nn]?{STRING}|{ESCAPED}|{PARAMETER}|(?i:null|true|false)|{TYPED}"
 
 STORE_LEXICON = Lexicon(
     (
@@ -125,9 +100,6 @@ STORE_LEXICON = Lexicon(
         r"|(?P<operator>(?!/\*|//|<<|>>|->)(?:<>|<=|>=|==|!=|\|\||::|\[\]|[-+*/%=<>(),.]))"
         rf"|(?P<other>/\*|//|<<|>>|->|{DOLLAR_TAG}|.))"
     ),
-    _part(SPACE, OPAQUE),
-    # One row at a time, since each is converted.
-    rf"\s*+(,?)\s*+{_row(CELL)}",
     _STRING_ESCAPE + rb"(?P<control>[bfnrtv])|(?P<other>.))",
 )
 
@@ -145,7 +117,16 @@ _OPERATOR = (
     rf"::|!=(?=[-+])|[^-+*/<>=~!@#%^&|`?]|{_ARITHMETIC}{{0,62}}+{_SPECIAL}(?:{_ARITHMETIC}|{_SPECIAL})*+"
     rf"|{_ARITHMETIC}{{1,63}}(?<![-+])|[-+]"
 )
-POSTGRES_ROW = _row(rf"-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false)")
+_CELL = rf"(?:-?{NUMERAL}|[nN]?{STRING}|(?i:null|true|false))"
+POSTGRES_ROW = rf"\(\s*+{_CELL}(?:\s*+,\s*+{_CELL})*+\s*+\)"
+"""Matches a row of constants."""
+# It includes simple strings, so that most statements take one match.
+_PLAIN = r"""(?:[^;'"`[$/Ee-]++|[Ee](?!')|'[^']*+'|"[^"]*+"|-(?!-))++"""
+SCRIPT_PART = (
+    rf"{_SPACE}*+(?:(?P<end>;|\Z)|(?P<comment>/\*)|(?P<plain>{_PLAIN})"
+    rf"|(?P<opaque>{_opaque(_IN_WORD, _TAG)}|[\s\S]))"
+)
+"""Matches space and a part of a script: the groups ``end``, ``comment``, ``opaque`` or ``plain``."""
 
 POSTGRES_LEXICON = Lexicon(
     (
@@ -158,8 +139,6 @@ POSTGRES_LEXICON = Lexicon(
         rf"""|(?P<operator>(?!['"0-9]|\.[0-9]|\$[0-9]|{_TAG})(?:{_OPERATOR}))|(?P<end>\Z)|(?P<comment>/\*)"""
         rf"""|(?P<empty>""(?!"))|(?P<open_name>")|(?P<open_string>')|(?P<open_dollar>{_TAG})|(?P<junk>.))"""
     ),
-    _part(_SPACE, _opaque(_IN_WORD, _TAG)),
-    rf"(?a)(?:\s*+,\s*+{POSTGRES_ROW})++",
     # A \u without its digits is no control character, and so an error.
     _STRING_ESCAPE + rb"(?P<control>[bfnrtuU])|(?P<other>.))",
     {

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from crescando.sql.lexer import comment_end
-from crescando.sql.lexicon import BRACKETED, POSTGRES_LEXICON
+from crescando.sql.lexicon import BRACKETED, SCRIPT_PART
 
 _BLANK = " \t\r\n"
 _OTHER_NAME = re.compile(rf"`[^`]*+`?|{BRACKETED}")
@@ -54,7 +54,8 @@ def is_complete(script: str) -> bool:
 def _parts(script: str, is_strict: bool) -> Iterator[tuple[str, int, bool]]:
     """Yield each statement without the comments around it, its offset, and whether a semicolon ends it."""
     start, stop, at, is_routine, depth = None, 0, 0, False, 0
-    while at < len(script) and (found := POSTGRES_LEXICON.part.match(script, at)):
+    part = re.compile(SCRIPT_PART)  # Not at import, since it takes milliseconds.
+    while at < len(script) and (found := part.match(script, at)):
         kind, at = str(found.lastgroup), found.end()
         if kind == "comment":
             if (at := comment_end(script, at)) >= 0:

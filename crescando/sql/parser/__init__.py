@@ -1,7 +1,7 @@
-"""The parser of both dialects. `parse` recognises the kind of a statement in the store's dialect.
+"""The parser. `parse` reads a query in the store's grammar, and `postgres.reader` a statement of a user.
 
-It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries`, `writes` and `merges`, and
-for DDL `stored`, `storage`, `elements`, `alterations` and `definitions`.
+It descends recursively, in layers. `cursor`, `expressions`, `calls` and `queries` serve both grammars. Only
+PostgreSQL's has `writes` and `merges`, and for DDL `storage`, `elements`, `alterations` and `definitions`.
 """
 
 from __future__ import annotations
@@ -10,28 +10,15 @@ from crescando.catalog.constraints import quoted
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import Scanner
-from crescando.sql.parser.definitions import Parser
-from crescando.sql.parser.elements import SCHEMAS
-from crescando.sql.parser.namespaces import SchemaParser
-from crescando.sql.tree import WRITES, Node, Parsed
+from crescando.sql.parser.queries import QueryParser as Parser
+from crescando.sql.tree import Node, Parsed
 
 __all__ = ["SCHEMAS", "Parser", "parse", "quote_name"]
 
+SCHEMAS = ("public", "main")
+"""The names of the default schema in the store's grammar."""
+
 # fmt: off
-_OTHER_STATEMENTS = {
-    **dict.fromkeys((
-        "attach", "call", "checkpoint", "detach", "do", "execute", "export", "grant", "import", "install",
-        "load", "lock", "prepare", "reset", "revoke", "use",
-    ), ""),
-    **dict.fromkeys(
-        ("begin", "start", "commit", "end", "rollback", "savepoint", "release"),
-        "execute it alone, on a session",
-    ),
-    "describe": "use table.schema, or .schema in the shell",
-    "show": "use store.tables(), or .tables in the shell",
-    "copy": "use crescando load or crescando export",
-}
-_DDL = ("create", "drop", "alter", "truncate", "comment", "analyze", "vacuum", "reindex", "set", "pragma")
 _UNRESERVED = (
     "anti", "asof", "column", "constraint", "cube", "delete", "escape", "exists", "filter", "first", "full",
     "glob", "if", "insert", "isnull", "left", "natural", "next", "notnull", "only", "over", "percent",
@@ -43,31 +30,21 @@ _UNRESERVED = (
 
 
 def parse(text: str) -> Parsed:
-    """Parse one statement.
+    """Parse a query in the store's grammar, or its EXPLAIN.
 
     Raises
     ------
     SqlError
-        If it is malformed, too large or of an unsupported kind.
+        If it is malformed or too large.
     """
-    if not isinstance(text, str):
-        raise SqlError(f"a statement must be a str, not {type(text).__name__}")
     scanner = Scanner(text)
-    cursor, keys = SchemaParser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
+    cursor, keys = Parser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
-    is_explain = bool(cursor.accept("explain query plan", "explain"))
+    is_explain = bool(cursor.accept("explain"))
     is_analyze, is_verbose = cursor.explain_options() if is_explain else (False, False)
-    option = cursor.peek(cursor.peek().text == "(")
-    if is_explain and option.is_word("format", *_DDL):
-        raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
-    first = cursor.peek().text.lower()
-    if first in _OTHER_STATEMENTS:
-        raise cursor.unsupported(first.upper(), _OTHER_STATEMENTS[first])
-    if first not in ("select", "with", "values", "(", "replace", *WRITES, *_DDL):
-        raise cursor.error("expected SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP or EXPLAIN")
     try:
-        tree = cursor.definition() if first in _DDL else cursor.data_statement()
+        tree = cursor.query()
     except RecursionError:
         raise cursor.failure("the statement is nested too deeply; simplify it", 0, "54001") from None
     if cursor.peek().kind != "end":

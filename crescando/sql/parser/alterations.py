@@ -6,8 +6,7 @@ from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.schema import COLUMNS_MAX
-from crescando.sql.dialects import EXPRESSION
-from crescando.sql.parser.elements import AFTER_DEFAULT, Elements
+from crescando.sql.parser.elements import Elements
 from crescando.sql.tree import Node
 
 _PASSES = (
@@ -17,7 +16,7 @@ _PASSES = (
     ("set not null",),
     ("set default", "add identity"),
     ("column constraints",),
-    ("primary key", "unique", "check", "foreign key", "index"),
+    ("primary key", "unique", "check", "foreign key"),
     ("set placement", "validate constraint", "alter constraint", "set identity", "restart", "ignored"),
     ("rename", "rename column", "rename constraint"),
 )
@@ -77,21 +76,19 @@ class Alterations(Elements):
 
     def only_relation(self) -> Node:
         """Like `relation`, but skip ONLY and ``*``, which have no effect without inheritance."""
-        if self.is_postgres or (self.is_name(1) and self.key(1) not in ("add", "drop", "rename", "alter")):
-            self.accept("only")
+        self.accept("only")
         name = self.relation()
-        if self.is_postgres:
-            self.accept("*")
+        self.accept("*")
         return name
 
     def _renaming(self, statement: str) -> Node:
-        if statement == "ALTER VIEW" and self.is_postgres and self.accept("set schema"):
+        if statement == "ALTER VIEW" and self.accept("set schema"):
             return Node("rename", schema=self.label())
         if self.accept("rename"):
             action = self._rename()
             if action.key == "rename" or (statement, action.key) == ("ALTER VIEW", "rename column"):
                 return action
-        elif self.is_postgres:
+        else:
             self.expect("alter", "owner", *_OTHER_ACTIONS)
         hint = "use CREATE OR REPLACE VIEW" * (statement == "ALTER VIEW")
         raise self.unsupported(f"{statement} other than RENAME", hint)
@@ -108,22 +105,22 @@ class Alterations(Elements):
             return self._drop_part()
         if self.accept("rename"):
             return self._rename()
-        if self.is_postgres and self.accept("set schema"):
+        if self.accept("set schema"):
             return Node("rename", schema=self.label())
         if phrase := self.accept("validate constraint"):
-            return Node(phrase, -1, {"is_valid": True}, this=self.plain_name())
+            return Node(phrase, -1, {"is_valid": True}, this=self.identifier())
         if phrase := self.accept("alter constraint"):
-            name = self.plain_name()
+            name = self.identifier()
             timing = {"is_deferred": False, "is_deferrable": False}
             fields = self.attributes("a constraint", "is_enforced", *timing)
-            keeps_timing = not self.is_postgres or list(fields) == ["is_enforced"]
+            keeps_timing = list(fields) == ["is_enforced"]
             return Node(phrase, -1, fields if keeps_timing else timing | fields, this=name)
         if self.accept("alter column", "alter"):
-            name, node = self.plain_name(), self._column_action()
-            node.args.update(this=name, is_postgres=self.is_postgres)
+            name, node = self.identifier(), self._column_action()
+            node.args.update(this=name, alters_column=True)
             return node
         if phrase := self.accept("owner to", "cluster on", "set tablespace"):
-            if self.is_postgres and self.peek().kind not in ("word", "quoted"):
+            if self.peek().kind not in ("word", "quoted"):
                 raise self.error()
             word = self.take().value
             if phrase == "owner to":
@@ -131,51 +128,48 @@ class Alterations(Elements):
             return Node("ignored", -1, phrase)
         if self.key(1) == "(" and self.accept("set"):
             return self.storage_parameters() or Node("ignored", -1, "storage")
-        if self.is_postgres and self.key(1) == "(" and self.accept("reset"):
+        if self.key(1) == "(" and self.accept("reset"):
             self.tuning_parameters()
             return Node("ignored", -1, "storage")
-        if self.is_postgres and self.accept(*_STORAGE_ACTIONS):
+        if self.accept(*_STORAGE_ACTIONS):
             return Node("ignored", -1, "storage")
         start, is_known = self.at, self.accept(*_OTHER_ACTIONS)
         self.at = start
-        if is_known or (self.peek().kind == "word" and not self.is_postgres):
+        if is_known:
             raise self.unsupported(f"ALTER TABLE ... {self.key().upper():.80}", f"use {_ACTIONS}")
-        raise self.error(f"expected {_ACTIONS}")
+        raise self.error()
 
     def _accept_parameters(self) -> bool:
         """Consume a change of a column's options, which only tune PostgreSQL's planner."""
-        if is_found := self.is_postgres and self.key(1) == "(" and bool(self.accept("set", "reset")):
+        if is_found := self.key(1) == "(" and bool(self.accept("set", "reset")):
             self.enclosed(self.source)
         return is_found
 
     def _drop_part(self) -> Node:
-        if self.key() in ("primary", "foreign") and self.key(1) == "key" and not self.is_postgres:
-            raise self.unsupported(f"DROP {self.key().upper()} KEY", "use DROP CONSTRAINT")
         key, may_be_missing = (
             f"drop {self.accept('constraint', 'column') or 'column'}",
             self.accept("if exists"),
         )
-        name = self.plain_name()
-        # Without the word, the store's dialect lets a later action replace what another object depends on.
-        behavior = self.accept("cascade", "restrict") or "restrict" * self.is_postgres
+        name = self.identifier()
+        behavior = self.accept("cascade", "restrict") or "restrict"
         return Node(key, this=name, may_be_missing=bool(may_be_missing), behavior=behavior)
 
     def _rename(self) -> Node:
         if self.key(1) != "to" and self.accept("to"):
-            return Node("rename", to=self.plain_name() if self.is_postgres else self.relation())
-        key, old = f"rename {self.accept('constraint', 'column') or 'column'}", self.plain_name()
+            return Node("rename", to=self.identifier())
+        key, old = f"rename {self.accept('constraint', 'column') or 'column'}", self.identifier()
         self.expect("to")
-        return Node(key, this=old, to=self.plain_name())
+        return Node(key, this=old, to=self.identifier())
 
     def _column_action(self) -> Node:
         if phrase := self.accept("set not null", "drop not null", "drop default"):
             return Node(phrase)
         if phrase := self.accept("set default"):
-            return Node(phrase, default=self.stored(*AFTER_DEFAULT))
+            return Node(phrase, default=self.expression())
         if self.accept("set data type", "type"):
             kind = self.column_type()
             self.accept_collation()
-            return Node("set type", to=kind, using=self._conversion() if self.accept("using") else None)
+            return Node("set type", to=kind, using=self.expression() if self.accept("using") else None)
         if self.accept("add generated"):
             return Node("add identity", identity=self.identity())
         if phrase := self.accept("drop identity", "drop expression"):
@@ -192,7 +186,7 @@ class Alterations(Elements):
             return Node("restart", -1, options["restart"])
         if options:
             return Node("set identity", -1, options)
-        raise self.error("expected TYPE, SET or DROP NOT NULL, SET or DROP DEFAULT, or an identity option")
+        raise self.error()
 
     def _identity_option(self) -> dict[str, Any]:
         self.refuse(*_OTHER_COLUMN_ACTIONS)
@@ -203,16 +197,6 @@ class Alterations(Elements):
             return option
         self.at = start
         return {}
-
-    def _conversion(self) -> Node:
-        """Read what follows USING. In the store's dialect it has the grammar of an expression string."""
-        dialect, start = self.dialect, self.at
-        if not self.is_postgres:
-            self.stored()  # Refuses parameters.
-            self.dialect, self.at = EXPRESSION, start
-        node = self.expression()
-        self.dialect = dialect
-        return node
 
 
 def is_rename(action: Node) -> bool:

@@ -1,8 +1,8 @@
-"""Parses COMMENT in PostgreSQL's dialect."""
+"""Parses COMMENT."""
 
 from __future__ import annotations
 
-from crescando.sql.parser.definitions import Parser
+from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 
 _KINDS = (
@@ -19,7 +19,7 @@ _KINDS = (
 )
 
 
-class CommentParser(Parser):
+class CommentParser(DefinitionParser):
     """The value is the comment. ``expressions`` is the object's name, and ``part`` a column or constraint."""
 
     def _comment(self, node: Node) -> None:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from crescando.sql.parser.definitions import Parser
+from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 
 EXTENSIONS = ("btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "uuid-ossp")
 """Applications create these for operator classes, which an index only records, or for random UUIDs."""
 
 
-class ExtensionParser(Parser):
-    """Only PostgreSQL's dialect has extensions. CREATE can name a ``schema``, which must exist."""
+class ExtensionParser(DefinitionParser):
+    """CREATE can name a ``schema``, which must exist."""
 
     def definition(self) -> Node:
-        """See `Parser.definition`."""
+        """See `DefinitionParser.definition`."""
         start = self.peek().start
         if self.accept("create extension"):
             return self._create_extension(start)

@@ -1,8 +1,8 @@
-"""Parses LOCK, which only PostgreSQL's dialect has."""
+"""Parses LOCK."""
 
 from __future__ import annotations
 
-from crescando.sql.parser.definitions import Parser
+from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 
 MODES = (
@@ -11,11 +11,11 @@ MODES = (
 )
 
 
-class LockParser(Parser):
+class LockParser(DefinitionParser):
     """The `value` of a ``lock table`` node is the index of its mode in `MODES`."""
 
     def definition(self) -> Node:
-        """See `Parser.definition`."""
+        """See `DefinitionParser.definition`."""
         if self.key() != "lock":
             return super().definition()
         start = self.take().start

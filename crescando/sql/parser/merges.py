@@ -26,8 +26,7 @@ class Merges(Writes):
         node = Node("merge", self.take().start)
         args = node.args
         self.expect("into")
-        if self.key() == "only" and (self.is_postgres or self.key(1) not in ("using", "as", ".")):
-            self.take()
+        self.accept("only")
         args["this"] = self.table_name()
         self.table_alias(args["this"])
         self.expect("using")
@@ -72,7 +71,6 @@ class Merges(Writes):
         for clause in clauses:
             if clause.value in complete:
                 problem = "unreachable WHEN clause specified after unconditional WHEN clause"
-                fix = "" if self.is_postgres else "; remove it, or move it before that one"
-                raise self.failure(problem + fix, clause.start)
+                raise self.failure(problem, clause.start)
             if not clause.args["where"]:
                 complete.add(clause.value)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.sql.parser.calls import CallParser
-from crescando.sql.tree import WRITES, LockStrength, Node, RowLock, identifier
+from crescando.sql.tree import LockStrength, Node, RowLock, identifier
 
 _SIDES = ("left", "right", "full")
 _JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
@@ -63,17 +63,12 @@ class QueryParser(CallParser):
         hint = {"materialized": True, "not materialized": False}.get(
             self.accept("materialized", "not materialized")
         )
-        if not self.is_postgres and self.key() == "(" and self.key(1) in WRITES:
-            self.at += 1
-            raise self.unsupported(f"{self.key().upper()} inside another statement")
-        query = self.enclosed(self.data_statement if self.is_postgres else self.query)
+        query = self.enclosed(self.data_statement)
         node = Node("cte", this=query, alias=alias, materialized=hint)
         if self.is_postgres and self.key() == "search":
             node.args["search"] = self._search()
         if self.is_postgres and self.key() == "cycle":
             node.args["cycle"] = self._cycle()
-        if not self.is_postgres:
-            self.refuse("search", "cycle", hint="use PostgreSQL's dialect")
         return node
 
     def _search(self) -> Node:

@@ -1,16 +1,16 @@
-"""Parses the statements on sequences, which only PostgreSQL's dialect has."""
+"""Parses the statements on sequences."""
 
 from __future__ import annotations
 
-from crescando.sql.parser.definitions import Parser
+from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 
 
-class SequenceParser(Parser):
+class SequenceParser(DefinitionParser):
     """The value of CREATE and ALTER is the result of `sequence_options`; ALTER may have an action instead."""
 
     def definition(self) -> Node:
-        """See `Parser.definition`."""
+        """See `DefinitionParser.definition`."""
         start = self.peek().start
         phrase = self.accept("create sequence", "create unlogged sequence", "alter sequence", "drop sequence")
         if not phrase:

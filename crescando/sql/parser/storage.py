@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from crescando.sql.parser.stored import StoredParser
+from crescando.sql.parser.merges import Merges
 from crescando.sql.tree import Node, identifier
 
 _PLACING = "placement", "partition_key", "partitioner", "partitioner_options"
@@ -17,7 +17,7 @@ _TUNING = re.compile(
 """PostgreSQL's parameters of tables and indexes. None of them changes a result."""
 
 
-class StorageParser(StoredParser):
+class StorageParser(Merges):
     """The part of the parser that reads ``WITH (...)`` and ``SET (...)``."""
 
     def accept_storage_option(self) -> bool:

@@ -1,17 +1,17 @@
-"""Parses the statements on enums and domains, which only PostgreSQL's dialect has."""
+"""Parses the statements on enums and domains."""
 
 from __future__ import annotations
 
 from crescando.sql.dialects import Level
-from crescando.sql.parser.definitions import Parser
+from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 
 
-class TypeParser(Parser):
+class TypeParser(DefinitionParser):
     """The ``expressions`` of CREATE and ALTER are actions; those of CREATE apply to an empty type."""
 
     def definition(self) -> Node:
-        """See `Parser.definition`."""
+        """See `DefinitionParser.definition`."""
         verb, kind = self.key(), self.key(1)
         if verb not in ("create", "alter", "drop") or kind not in ("type", "domain"):
             return super().definition()
@@ -62,7 +62,7 @@ class TypeParser(Parser):
         return actions
 
     def _constraint_label(self) -> str:
-        return self.plain_name().name if self.accept("constraint") else ""
+        return self.identifier().name if self.accept("constraint") else ""
 
     def _domain_check(self, name: str) -> Node:
         return Node("check", this=self.enclosed(self.expression), name=name, is_valid=True)
@@ -94,10 +94,10 @@ class TypeParser(Parser):
             return node
         key = self.expect("drop constraint", "rename constraint", "validate constraint")
         node = Node(key, may_be_missing=key == "drop constraint" and bool(self.accept("if exists")))
-        node.args["name"] = self.plain_name().name
+        node.args["name"] = self.identifier().name
         if key == "rename constraint":
             self.expect("to")
-            node.args["to"] = self.plain_name().name
+            node.args["to"] = self.identifier().name
         elif key == "drop constraint":
             self.accept("cascade", "restrict")
         return node

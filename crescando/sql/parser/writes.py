@@ -26,8 +26,6 @@ class Writes(QueryParser):
         if verb == "replace":
             node.args["alternative"] = "replace"
         self.returning(node)
-        if node.key != "insert" and not self.is_postgres:
-            self.refuse("order by", "limit", hint=f"select the rows of the {verb.upper()} in a subquery")
         return node
 
     def returning(self, write: Node) -> None:
@@ -35,7 +33,7 @@ class Writes(QueryParser):
         if not self.accept("returning"):
             return
         clause = write.args["returning"] = Node("returning")
-        if self.is_postgres and self.accept("with"):
+        if self.accept("with"):
             self.enclosed(lambda: self.listed(lambda: self._version_alias(clause)))
         clause.args["expressions"] = self.listed(self.output)
 
@@ -51,9 +49,7 @@ class Writes(QueryParser):
         args = node.args
         if self.accept("or"):
             args["alternative"] = self.expect("replace", "ignore", "abort", "fail", "rollback")
-        if not self.accept("into") and (self.is_postgres or self.key(1) == "into"):
-            self.at += not self.is_postgres
-            raise self.error()
+        self.expect("into")
         args["this"] = table = self.table_name()
         if self.accept("as"):
             table.args["alias"] = Node("tablealias", this=self.identifier())
@@ -101,7 +97,7 @@ class Writes(QueryParser):
 
     def _conflict_key(self) -> Node:
         key: Node = self.ordered().this
-        if self.is_postgres and self.is_name():
+        if self.is_name():
             self.take()  # All operator classes have the same equality.
         return key
 
@@ -109,32 +105,26 @@ class Writes(QueryParser):
         """Read ``column = value`` or ``(columns) = row``. The targets are ``columns``."""
         is_row = self.key() == "("
         targets = self.enclosed(lambda: self.listed(self._target)) if is_row else [self._target()]
-        if self.is_postgres and not is_row and self.accept("["):
+        if not is_row and self.accept("["):
             bounds = self.subscript()
             self.expect("=")
             return Node("element assignment", columns=targets, expressions=[*bounds, self.expression()])
-        if not self.accept("=") and (self.is_postgres or not self.accept("==")):
-            raise self.error("SET takes a list of column = expression")
-        if is_row and not self.is_query() and (self.accept("row") or self.key() == "(" or self.is_postgres):
+        self.expect("=")
+        if is_row and not self.is_query():
+            self.accept("row")
             value = Node("tuple", expressions=self.enclosed(lambda: self.listed(self._stored)))
         else:
             value = self._stored()
         return Node("assignment", columns=targets, expression=value, is_row=is_row)
 
     def _target(self) -> Node:
-        if not self.is_postgres and self.key(1) == ".":
-            table, self.at = self.identifier(), self.at + 1
-            return Node("column", this=self.identifier(is_label=True), table=table)
         return Node("column", this=self.identifier())
 
     def _written_table(self) -> Node:
-        if self.is_postgres:
-            self.accept("only")
+        self.accept("only")
         table = self.table_name()
         if self.key() != "set":
             self.table_alias(table)
-        if self._is_join() and not self.is_postgres:
-            raise self.unsupported("JOIN here", "list the other tables after FROM or USING")
         return table
 
     def _sources(self) -> Node:
@@ -145,8 +135,6 @@ class Writes(QueryParser):
 
     def _update(self, node: Node) -> None:
         args = node.args
-        if not self.is_postgres:
-            self.refuse("or")
         args["this"] = self._written_table()
         self.expect("set")
         args["expressions"] = self.listed(self._assignment)
@@ -154,8 +142,6 @@ class Writes(QueryParser):
         self._where(node)
 
     def _delete(self, node: Node) -> None:
-        if self.is_name() and not self.is_postgres:
-            raise self.unsupported("a table name before FROM")
         self.expect("from")
         node.args["this"] = self._written_table()
         node.args["sources"] = self._sources() if self.accept("using") else None

@@ -61,7 +61,7 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
         super().__init__(text, scanner.tokens, POSTGRES, scanner.values)
 
     def definition(self) -> Node:
-        """See `Parser.definition`."""
+        """See `DefinitionParser.definition`."""
         node = super().definition()
         node.args["new_owner"] = self.new_owner
         return node
@@ -122,7 +122,7 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
         return Node("type", start, tuple(sizes), this=word, is_phrase=bool(phrase), **facts)
 
     def column_type(self) -> Node:
-        """See `Parser.column_type`. Unless the type is built in, the binder finds the value from ``this``."""
+        """See `Elements.column_type`. For a type that is not built in, the binder uses ``this``."""
         node = self.type_name()
         if self.key() == "unsigned":
             return self._unsigned(node)
@@ -130,7 +130,7 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
             column = Node("column type", node.start, this=node)
         else:
             column = built_in_column_type(node)
-        # Lengths and normal forms always apply in this dialect.
+        # Lengths and normal forms always apply.
         if node.args["is_sized"]:
             self.accept("enforced")
         self.accept("normalized")
@@ -146,7 +146,7 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
         return column_type_of(OF_STORED[kind])
 
     def relation(self) -> Node:
-        """Read a name with its qualifiers, for `resolve_names`."""
+        """See `Elements.relation`."""
         start, table = self.peek().start, self.table_name()
         qualifiers = {"db": table.db, "catalog": table.text("catalog")}
         return Node("identifier", start, this=table.name, quoted=True, role="relation", **qualifiers)

@@ -26,7 +26,7 @@ _ON_TABLES = frozenset(
     {"alter table", "alter view", "create index", "drop table", "drop view", "lock table", "truncate"}
 )
 """The DDL whose subject is a table or view that must exist."""
-_ON_COLUMNS = ("column", "drop column", "rename column", "set placement")
+_ON_COLUMNS = ("column", "add column", "drop column", "rename column", "set placement")
 
 _Binding = tuple[Translated, TreeTemplate | None]
 _Bind = Callable[[Statement], _Binding]
@@ -135,8 +135,7 @@ def _respell_actions(body: Node, table: TableSchema) -> None:
     added = _added_columns(body, table)
     for node in body.walk(lambda each: each.key in QUERIES):
         columns = list(node.columns)
-        # The parser marks each action of ALTER COLUMN, and ADD COLUMN.
-        names_column = node.key in _ON_COLUMNS or node.args.get("is_postgres")
+        names_column = node.key in _ON_COLUMNS or node.args.get("alters_column")
         if names_column and node.this and not (node.key == "drop column" and node.args["may_be_missing"]):
             columns.append(node.this)
         _respell_columns([each for each in columns if each.name not in added], table)
