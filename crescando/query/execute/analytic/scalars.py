@@ -290,7 +290,7 @@ class ScalarCompiler:
             value = (
                 self._written(source, operands) if isinstance(source, TypedExpression) else operands[source]
             )
-            inputs[name] = value.engine_cast(column.type)
+            inputs[name] = value.cast(column.type)
         return inputs
 
     def _written(self, typed: TypedExpression, operands: _Operands) -> CompiledField:
@@ -528,7 +528,7 @@ class ScalarCompiler:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
         if frame.unit != "RANGE" or len(order) != 1 or all(offset is None for offset, _ in frame.bounds):
             return None
-        key = self.value(order[0].term).engine_cast(self._typing.column(order[0].term).exact().type)
+        key = self.value(order[0].term).cast(self._typing.column(order[0].term).exact().type)
         if key.type.is_wide_decimal:
             sql = self._context.bindings.converted(key.sql, key.type, _RANGE_TYPE)
             return key._replace(sql=sql, type=_RANGE_TYPE)
