@@ -27,7 +27,7 @@ DIFFERENCES = {
         r"'|(sum|avg|total)\((DISTINCT )?y\)",
         r"invalid input syntax for type integer|\bbit\b|\(text\) does not exist",
     ),
-    "SQLite syntax": (r" IN t\d|SET x=3, x=", r"syntax error at or near \"t\d|multiple assignments"),
+    "SQLite syntax": (r" IN t\d|SET x=3, x=", r"syntax error at or near \"t\d|assigned twice"),
 }
 """Patterns for the statement and its error, under the names used in docs/reference/queries.md."""
 

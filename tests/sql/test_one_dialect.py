@@ -1,4 +1,4 @@
-"""Expression strings of the table API and SQL statements have the same syntax and meaning."""
+"""Expression strings of the table API have the syntax of the stored grammar, and the meaning of SQL."""
 
 from datetime import UTC, datetime
 

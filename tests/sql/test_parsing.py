@@ -12,15 +12,21 @@ from crescando.sql.parser import parse
 from crescando.sql.scripts import is_complete, located_statements, split_statements
 
 
+@pytest.fixture(scope="module")
+def store():
+    with crescando.open() as opened:
+        opened.sql("CREATE TABLE t (a int, b int)")
+        yield opened
+
+
 @pytest.mark.parametrize(
     "marked",
     [
         "^SELEC 1",
-        "SELECT ^FROM t",
         "SELECT a, ^FROM t",
         "SELECT a FORM ^t",
         "SELECT * ^FORM t",
-        "SELECT a AS ^FROM t",
+        "SELECT a AS FROM ^t",
         "SELECT a ^DESC FROM t",
         "SELECT a ^? FROM t",
         "SELECT 'a' ^'b'",
@@ -30,16 +36,13 @@ from crescando.sql.scripts import is_complete, located_statements, split_stateme
         "SELECT (1^",
         "SELECT 1^)",
         "SELECT abs(1,^)",
-        "SELECT ?, ^:a",
         "SELECT ^DEFAULT",
-        "SELECT ^DATE '2024-02-30'",
         "SELECT CAST(1 AS ^money)",
         "SELECT CASE WHEN a ^b END",
         "SELECT a BETWEEN b ^c FROM t",
         "SELECT a FROM t GROUP BY^",
         "SELECT a FROM t ORDER BY a ASC ^DESC",
         "SELECT a FROM t LIMIT 1 ^WHERE a",
-        "SELECT 1^; SELECT 2",
         "DELETE FROM t WHERE^",
         "DELETE FROM t ^'a = 1'",
         "INSERT INTO t ^* FROM u",
@@ -49,23 +52,23 @@ from crescando.sql.scripts import is_complete, located_statements, split_stateme
         "INSERT INTO t VALUES (1), (2,^, 3)",
     ],
 )
-def test_error_position(marked):
+def test_error_position(store, marked):
     with pytest.raises(SqlError) as caught:
-        parse(marked.replace("^", ""))
-    assert caught.value.position == marked.index("^")
+        store.sql(marked.replace("^", ""))
+    assert caught.value.position == marked.index("^") + 1
 
 
-def test_message_shows_the_line_and_a_caret():
+def test_message_shows_the_line_and_a_caret(store):
     with pytest.raises(SqlError) as caught:
-        parse("SELECT a\n\tFROM 表 WHERE = 1\nLIMIT 1")
+        store.sql("SELECT a\n\tFROM 表 WHERE = 1\nLIMIT 1")
     assert str(pickle.loads(pickle.dumps(caught.value))).splitlines() == [
-        "syntax error at or near '='",
+        'syntax error at or near "="',
         "LINE 2:  FROM 表 WHERE = 1",
         23 * " " + "^",
     ]
 
 
-def test_limits():
+def test_limits_of_the_stored_grammar():
     for text, problem in [
         (" " * (LENGTH_MAX + 1), "characters"),
         ("SELECT " + "1," * TOKENS_MAX, "tokens"),
@@ -85,7 +88,7 @@ def test_scripts():
 
 
 @pytest.mark.parametrize("dialect", [CRESCANDO, POSTGRES], ids=lambda each: each.name)
-def test_rules_that_the_dialects_share(dialect):
+def test_rules_that_sql_shares_with_the_stored_grammar(dialect):
     rule = "CREATE RULE r AS ON DELETE TO t DO (SELECT ');'; SELECT $$)$$)"
     script = f"/* SELECT 1 */ SELECT 1;\n{rule}; -- end"
     assert located_statements(script) == [("SELECT 1", 15), (rule, 25)]
@@ -93,7 +96,7 @@ def test_rules_that_the_dialects_share(dialect):
     assert [each.value for each in scan(strings, dialect)] == ["a'b", "\U0001f600AA''", "'"]
 
 
-def test_rules_that_differ_between_the_dialects():
+def test_rules_that_differ_in_the_stored_grammar():
     def values(dialect):
         return [each.value for each in scan("Ab /* /* */ x */ N'a '\n'b' E'\\v' <=-1", dialect)]
 

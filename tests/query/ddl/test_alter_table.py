@@ -120,7 +120,7 @@ def test_a_referenced_key_is_dropped_with_its_foreign_keys(store):
     ("column", "kind"),
     [
         ("DECIMAL(5,2) DEFAULT 0.999", "INT"),
-        ("DECIMAL(5,2) DEFAULT 1.5", "TEXT"),
+        ("DECIMAL(5,2) DEFAULT 1.50", "TEXT"),
         ("BOOLEAN DEFAULT 'yes'", "TEXT"),
         ("DATE DEFAULT '2024-01-31 10:00'", "DATETIME"),
         ("INT DEFAULT '007'", "TEXT"),

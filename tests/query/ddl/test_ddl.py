@@ -45,7 +45,7 @@ def test_every_clause_survives_a_round_trip(store):
                 DEFERRABLE INITIALLY DEFERRED,
             u uuid DEFAULT NULL::uuid,
             CONSTRAINT "the key" PRIMARY KEY (id),
-            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[])) OR (key !~~ 'x%'))) NOT VALID
+            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[])) OR (key !~~ 'x%'::text))) NOT VALID
         ) WITH (fillfactor = 100) ENGINE=InnoDB DEFAULT CHARSET=utf8;
         CREATE INDEX by_n ON "order lines" (n);
         CREATE UNIQUE INDEX ON ONLY "order lines" USING btree (u, n DESC) NOT ENFORCED;
@@ -64,7 +64,7 @@ def test_every_clause_survives_a_round_trip(store):
         Check('"n" <> 0', "order lines_n_check", False),
         ForeignKey("t_id", "t", "id", "set null", "cascade", "order lines_t_id_fkey", is_deferred=True),
         Check(
-            "\"key\" IN ('a;b', 'c') OR \"key\" NOT LIKE 'x%'",
+            "\"key\" IN ('a;b', 'c') OR \"key\" NOT LIKE 'x%' ESCAPE '\\'",
             "order lines_key_check",
             is_valid=False,
         ),
