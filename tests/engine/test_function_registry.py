@@ -63,7 +63,7 @@ def test_queries(store, run):
     assert run(store, "SELECT id FROM t WHERE rotate(s, 1 - id) = 'abc' AND id < 2").rows() == [(1,)]
     with pytest.raises(CrescandoError, match="invalid argument"):
         run(store, "SELECT rotate(s, -id) FROM t").rows()
-    with pytest.raises(TypeMismatchError, match=r"'rotate' takes \(string, integer\)"):
+    with pytest.raises(TypeMismatchError, match=r"rotate\(integer, text\) does not exist"):
         run(store, "SELECT rotate(id, s) FROM t")
 
 
@@ -76,7 +76,7 @@ def test_expression_strings_and_python(store):
 
 def test_parameter_inference(store):
     described = store.describe("SELECT rotate($1, $2), signed($3) FROM t")
-    assert described.parameters == (T.STRING, T.INT32, T.FLOAT64)
+    assert described.parameters == (T.STRING, T.INT64, T.FLOAT64)
     assert [each.type for each in described.columns] == [T.STRING, T.FLOAT64]
 
 

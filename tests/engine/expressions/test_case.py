@@ -15,6 +15,7 @@ from crescando.errors import ReadFailedError, TypeMismatchError
 from tests.engine.expressions import case_tables as generator
 from tests.scale import full_only
 from tests.sql.paths import BOTH_PATHS
+from tests.stored_sql import stored_sql
 
 EVERY = "".join(chr(point) for point in range(sys.maxunicode + 1) if not 0xD800 <= point < 0xE000)
 
@@ -85,6 +86,9 @@ def test_the_hour_24_is_rejected_although_later_interpreters_parse_it():
         store.sql("INSERT INTO t VALUES ('2024-01-31 24:00:00', NULL)")
 
         with pytest.raises(ReadFailedError):
-            store.sql("SELECT CAST(s AS DATETIME) FROM t")
+            stored_sql(store, "SELECT CAST(s AS DATETIME) FROM t")
         with pytest.raises(TypeMismatchError):
-            store.sql("UPDATE t SET moment = '2024-01-31 24:00:00'")
+            store.table("t").update(None, "moment = '2024-01-31 24:00:00'").result()
+
+        # PostgreSQL's input function accepts it.
+        assert store.sql("SELECT s::timestamp::text FROM t").rows() == [("2024-02-01 00:00:00",)]

@@ -229,6 +229,6 @@ def test_wide_columns_in_writes_and_expressions():
         (row,) = store.sql("SELECT m + 1, n, w, d, n / 3, sqrt(n * 10), abs(-w) FROM t WHERE n = 2.5").rows()
         assert (
             " ".join(map(str, row))
-            == "1000000000000000.9999 2.500 1.11 1.000 0.83333333333333333333 5.0 1.11"
+            == "1000000000000000.9999 2.500 1.11 1.000 0.83333333333333333333 5.000000000000000 1.11"
         )
         assert store.table("t").count(crescando.col("m") * crescando.col("n") == -14) == 1

@@ -21,6 +21,7 @@ from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.errors import QueryMemoryError
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import dividing, in_cycles, spy
+from tests.stored_sql import stored_sql
 
 N_ROWS = 70_000
 
@@ -123,8 +124,10 @@ def test_a_collation(stores, executor):
     known = peer.execute("SELECT s, id FROM t WHERE s IS NOT NULL").fetchall()
     known.sort(key=lambda row: (row[0].encode("cp037"), row[1]), reverse=True)
     with executor(), spy(Dictionary, "_order_of") as order_of:
-        first = store.sql(f"SELECT s, id FROM t ORDER BY {key} DESC NULLS LAST, id DESC LIMIT 5").rows()
-        greatest = store.sql(f"SELECT collation_string(max({key})) FROM t").rows()
+        first = stored_sql(
+            store, f"SELECT s, id FROM t ORDER BY {key} DESC NULLS LAST, id DESC LIMIT 5"
+        ).rows()
+        greatest = stored_sql(store, f"SELECT collation_string(max({key})) FROM t").rows()
     assert (first, greatest) == (known[:5], [known[0][:1]])
     assert sum(len(call.args[1]) for call in order_of.call_args_list) < N_ROWS / 8
 

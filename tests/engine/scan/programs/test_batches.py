@@ -137,7 +137,9 @@ def test_a_join_beyond_a_page_fails_only_if_it_is_capped(store, monkeypatch, siz
 
 
 @pytest.mark.parametrize("limit", [1, 7, 700])
-@pytest.mark.parametrize("order", ["t.s, t.id DESC", "t.s DESC, d.s, t.id", "t.s || d.s, t.x, t.id"])
+@pytest.mark.parametrize(
+    "order", ["t.s, t.id DESC", "t.s DESC NULLS LAST, d.s, t.id", "t.s || d.s, t.x, t.id"]
+)
 def test_a_limit_on_strings_drops_rows_during_the_scan(store, monkeypatch, order, limit):
     monkeypatch.setattr(rows, "ROWS_MAX", 2_000)
     sql = f"SELECT t.id, t.s, d.s FROM t JOIN d ON d.id = t.n ORDER BY {order} LIMIT {limit}"

@@ -71,7 +71,7 @@ def test_the_distinct_values_of_a_partial_scope_are_merged(store, monkeypatch, n
 
 @pytest.mark.parametrize("error", [QueryMemoryError(NO_MEMORY), MemoryError(), NoRoomError()], ids=repr)
 def test_a_commit_check_is_answered_although_a_part_finds_no_memory(store, error):
-    recorded = Recorded(store, ["SELECT count(*), sum(n) FROM t WHERE id > 5"])
+    recorded = Recorded(store, ["SELECT count(*), sum(n::int) FROM t WHERE id > 5"])
     expected, errors = recorded.answers(), [error]
 
     def add_part(scan, add=ProgramScan.add_part):
