@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, Unique
-from crescando.catalog.originals import Mention, Original, after_type_change, mentions_in
+from crescando.catalog.originals import Original, after_type_change
 from crescando.catalog.user_types import Domain, EnumType
 from crescando.schema import TableSchema
 
@@ -46,13 +46,6 @@ def with_originals(entry: TableSchema, originals: Iterable[Original]) -> TableSc
     known = _expressions_of(entry)
     added = [each for each in originals if each[:2] in known]
     return replace(entry, originals=tuple({x[:2]: x for x in (*entry.originals, *added)}.values()))
-
-
-def without_originals_on(entry: TableSchema, column: str) -> TableSchema:
-    """Remove the originals that depend on the type of a column."""
-    own = Mention("column", "", column)
-    kept = (x for x in entry.originals if x[0] != column and own not in mentions_in(x[2]))
-    return replace(entry, originals=tuple(kept))
 
 
 def without_dropped(old: TableSchema, new: TableSchema) -> TableSchema:

@@ -27,7 +27,6 @@ from crescando.query.typer.expressions import ExpressionTyper, InputColumn
 from crescando.schema import DataType
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.constant import normalise
-from crescando.sql.lexer import ParameterMarker
 from crescando.sql.tree import COMPARISON_SYMBOLS, DEFINITIONS, WRITES, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
@@ -287,12 +286,10 @@ class _InferringTyping(Typing):
         for each in node.expressions:
             columns = each.columns
             kinds, value = self._column_types([x.this for x in columns], target), each.expression
-            if len(columns) == 1 and value.key != "tuple":
+            if len(columns) == 1:
                 self._stored_values(scope, [value], kinds)
-            elif value.key == "subquery":
-                self._inserted(value, kinds, scope)
             else:
-                self._stored_values(scope, value.expressions, kinds)
+                self._inserted(value, kinds, scope)
         if where := node.args.get("where"):
             self._stored_values(scope, [where.this], [_BOOL])
 
@@ -305,11 +302,6 @@ class _InferringTyping(Typing):
             for row in source.expressions:
                 if row.key != "rows":
                     self._stored_values(scope, row.expressions, kinds)
-                    continue
-                for cells in row.value:
-                    for cell, kind in zip(cells, kinds, strict=False):
-                        if isinstance(cell, ParameterMarker):
-                            self._inference.assign(cell.key, kind)
         elif source:
             query = self._binder.subquery(source, scope)
             self._expect_outputs(query, kinds)

@@ -30,7 +30,6 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
-from crescando.expressions.expression import ColumnName, resolve
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened
 from crescando.query.bind.view_functions import with_signatures
@@ -47,7 +46,7 @@ from crescando.sql.tree import Parsed
 class ViewColumn(NamedTuple):
     """An entry in the column list of CREATE VIEW."""
 
-    name: ColumnName
+    name: str
     declared: str | None
     """The column's `ColumnDef.declared`; None takes that of the query's output."""
     enum: EnumType | None = None
@@ -57,7 +56,7 @@ class ViewColumn(NamedTuple):
 
 def create_view(
     run: StatementRun,
-    name: ColumnName,
+    name: str,
     columns: Sequence[ViewColumn],
     parsed: Parsed,
     query: str,
@@ -71,29 +70,28 @@ def create_view(
     from crescando.client.alteration.attempts import SchemaChange
 
     run.dispatcher.before_ddl(None)
-    change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
+    change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name!r}")
 
     def attempt(catalog: Catalog) -> None:
-        exact = resolve(name, tuple(verified(catalog, run.planned_for)))
-        if (old := catalog.get(exact)) is not None:
+        if (old := verified(catalog, run.planned_for).get(name)) is not None:
             if may_exist:
                 return
             # The superuser's own view takes the place of one that has arrived from a source.
             yields = SOURCE_VIEW in dict(old.options) and not (may_replace or CLOCK.get().path.role)
-            if yields and not dependent_views(catalog.values(), exact):
-                _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
+            if yields and not dependent_views(catalog.values(), name):
+                _defined(PlanContext(run.dispatcher.home, parsed, catalog), name, columns, query)
                 _before_change(run, catalog, [old])
                 change.commit((), [old])
-                old, catalog = None, {x: y for x, y in catalog.items() if x != exact}
+                old, catalog = None, {x: y for x, y in catalog.items() if x != name}
             elif not (may_replace and old.view):
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
-                raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
-        view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
+                raise RefusedError(f"a {kind} named {name!r} already exists{hint}", sqlstate="42P07")
+        view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), name, columns, query)
         view = replace(view, originals=originals, options=(*view.options, *options))
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(each for each in sources if old is not None or each.fence is None)
         if old is not None:
-            new = _replacement(old, view, has_users=bool(dependent_views(catalog.values(), exact)))
+            new = _replacement(old, view, has_users=bool(dependent_views(catalog.values(), name)))
             if new != old:
                 views = following_views(catalog, old, new)
                 _before_change(run, catalog, [old, *views])
@@ -105,17 +103,17 @@ def create_view(
         try:
             created = run.wait(run.dispatcher.backend.create_table(view))
         except RefusedError:
-            if exact not in (catalog := run.catalog()):
+            if name not in (catalog := run.catalog()):
                 raise
             attempt(catalog)  # Another session has taken the name.
             return
         # The catalog accepts a new view unchecked, so that a restore can create views in any order.
         after = run.catalog()
-        if exact in after and after[exact].view_sources != view.view_sources:
+        if name in after and after[name].view_sources != view.view_sources:
             return  # It has already followed a rename, or been replaced.
         if not all(_still_serves(each, after.get(each.name)) for each in sources):
-            if exact in after and after[exact].id == created.id:
-                change.commit((), [after[exact], *dependent_views(after.values(), exact)])
+            if name in after and after[name].id == created.id:
+                change.commit((), [after[name], *dependent_views(after.values(), name)])
             raise RefusedError(OUTDATED)
 
     change.run(attempt)
@@ -168,10 +166,10 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], que
             sqlstate="42601",
         )
     for at, output in enumerate(outputs):
-        given, declared, enum, collation, source_type = (
-            renamed[at] if at < len(renamed) else ViewColumn(ColumnName(output.name), None)
+        column, declared, enum, collation, source_type = (
+            renamed[at] if at < len(renamed) else ViewColumn(output.name, None)
         )
-        if (column := resolve(given, tuple(columns))) in columns:
+        if column in columns:
             raise StatementError(
                 f"view {name!r} has two columns named {column!r}; give one of them an alias", sqlstate="42701"
             )
@@ -264,13 +262,13 @@ def _replacement(old: TableSchema, view: TableSchema, *, has_users: bool) -> Tab
 
 
 def drop_views(
-    run: StatementRun, names: Sequence[ColumnName], *, may_be_missing: bool = False, cascade: bool = False
+    run: StatementRun, names: Sequence[str], *, may_be_missing: bool = False, cascade: bool = False
 ) -> None:
     """Drop views in one step; with `cascade`, also the views that use them."""
     from crescando.client.alteration.attempts import SchemaChange
 
     run.dispatcher.before_ddl(None)
-    change = SchemaChange(run.dispatcher, run.left_s, f"the removal of view {names[0].name!r}")
+    change = SchemaChange(run.dispatcher, run.left_s, f"the removal of view {names[0]!r}")
 
     def attempt(catalog: Catalog) -> None:
         if views := _dropped(catalog, names, may_be_missing, cascade):
@@ -281,10 +279,10 @@ def drop_views(
 
 
 def _dropped(
-    catalog: Catalog, names: Sequence[ColumnName], may_be_missing: bool, cascade: bool
+    catalog: Catalog, names: Sequence[str], may_be_missing: bool, cascade: bool
 ) -> list[TableSchema]:
     views: list[TableSchema] = []
-    for name in (resolve(each, tuple(catalog)) for each in names):
+    for name in names:
         if name not in catalog:
             if may_be_missing:
                 continue

@@ -12,7 +12,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.engine.statement.shape import Kind
 from crescando.errors import NotSupportedError, TypeMismatchError, counted
 from crescando.expressions.binder.generated import generated_error
-from crescando.expressions.expression import Expr, Placeholder
+from crescando.expressions.expression import Expr
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.conflict_targets import ConflictTargets
 from crescando.query.bind.expressions import ExpressionBinder, is_copy
@@ -36,7 +36,6 @@ from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.clock import CLOCK, LATER_CLOCKS
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.lexer import ParameterMarker
 from crescando.sql.parser import Parser
 from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import QUERIES, Node, Parsed
@@ -99,7 +98,7 @@ class WriteBinder(QueryBinder):
         self._schema = self._stored_table(self._node.this)
         self._sources = self.write(self._node)
         self._target, fields = self._sources.target, tuple(self._sources.target.fields)
-        self._label, self._item_number = fields[0].label or "", fields[0].item
+        self._label = fields[0].label or ""
         self._own = self._sources.outer.over(Names(fields, ((self._label, fields),), self._schema.name))
         """The scope that has only the target."""
         self._operands: dict[int, list[tuple[Node, plan.Query]]] = {}
@@ -189,8 +188,6 @@ class WriteBinder(QueryBinder):
     def _assignments(self, owner: Node, terms: RowTerms) -> list[Assignment]:
         error, found, seen = self._parsed.error, list[Assignment](), set[str]()
         for item in owner.expressions:
-            if any(x.table and terms.scope.table(x)[0].item != self._item_number for x in item.columns):
-                raise error(item, "SET takes a list of column = expression")
             columns, right = [self._column(each.this) for each in item.columns], item.expression
             if right.key == "default" and owner.key == "update":
                 right = self._sequence_default(columns[0]) or right
@@ -201,12 +198,8 @@ class WriteBinder(QueryBinder):
                     problem = f"column {column.name!r} is GENERATED ALWAYS and cannot be assigned"
                     raise error(node, problem, "428C9")
                 seen.add(column.name)
-            values = right.expressions if item.args["is_row"] and right.key == "tuple" else [right]
-            if len(values) == len(columns):
-                for column, value in zip(columns, values, strict=True):
-                    found.append(
-                        Assignment([column], None if value.key == "default" else terms.expression(value))
-                    )
+            if len(columns) == 1:
+                found.append(Assignment(columns, None if right.key == "default" else terms.expression(right)))
             elif right.key == "subquery" and owner.key == "update":
                 found.append(Assignment(columns, self._row_subquery(right, len(columns), terms.scope)))
             else:
@@ -294,11 +287,6 @@ class WriteBinder(QueryBinder):
                     defaults.get(n, x) if x.key == "default" else x for n, x in enumerate(item.expressions)
                 )
                 added = [[self._cell(each, terms) for each in cells]]
-            elif self._parsed.keys:
-                added = [
-                    [Placeholder(x.key) if type(x) is ParameterMarker else x for x in row]
-                    for row in item.value
-                ]
             else:
                 added = item.value
             for row in added:

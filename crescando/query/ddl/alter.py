@@ -12,18 +12,17 @@ from msgspec.structs import replace
 from crescando.catalog.access import with_new_sequences
 from crescando.catalog.constraints import Identity
 from crescando.catalog.references import with_names
-from crescando.catalog.remarks import with_originals, without_dropped, without_originals_on
+from crescando.catalog.remarks import with_originals, without_dropped
 from crescando.catalog.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
 from crescando.client.alteration.changes import apply_alteration
 from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, Refused, RefusedError
 from crescando.expressions.translate import Translator
-from crescando.query.bind.translate import find_table
 from crescando.query.ddl import changes
-from crescando.query.ddl.changes import is_among, name_of, resolved, with_column_changed
+from crescando.query.ddl.changes import with_column_changed
+from crescando.query.ddl.defaults import converted_default, with_default
 from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity
-from crescando.query.ddl.expressions import converted_default, with_default
 from crescando.query.ddl.passes import Draft
 from crescando.query.ddl.placement import with_placement
 from crescando.query.ddl.sequences import change_sequence, detach_sequence
@@ -41,10 +40,10 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
     changes the type of a column that it adds.
     """
     node, catalog = parsed.tree, run.initial_catalog()
-    if node.args["may_be_missing"] and not is_among(node.this, catalog):
+    if node.args["may_be_missing"] and node.name not in catalog:
         return
     may_be_view = [each.key for each in node.expressions] in (["rename"], ["rename column"])
-    target = (find_table if may_be_view else changes.base_table)(name_of(node.this), catalog)
+    target = (changes.table_or_view if may_be_view else changes.base_table)(node.name, catalog)
     if node.key == "alter view" and not target.view:
         raise RefusedError(f"{target.name!r} is a table, not a view; use ALTER TABLE", sqlstate="42809")
     if _alters_only_sequence(run, target, node.expressions):
@@ -92,7 +91,7 @@ def _alters_only_sequence(run: StatementRun, table: TableSchema, actions: Sequen
     """Apply identity options to the sequence that a column's default names, if there is no other action."""
     if any(each.key not in ("set identity", "restart") for each in actions):
         return False
-    columns = {changes.find_column(table, name_of(each.this)) for each in actions}
+    columns = {table.column(each.name) for each in actions}
     options = {name: value for each in actions for name, value in _identity_options(each).items()}
     if len(columns) != 1 or (column := columns.pop()).sequence_id < 0 or "is_always" in options:
         return False
@@ -105,7 +104,7 @@ def _detach_sequences(run: StatementRun, table: TableSchema, actions: Sequence[N
     ended = {
         x.name
         for x in actions
-        if x.args.get("is_postgres")
+        if x.args.get("alters_column")
         and (
             x.key in ("set default", "drop default", "drop not null")
             or (x.key == "set type" and not x.args["to"].value.type.is_integer)
@@ -121,8 +120,8 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
     table, args = draft.table, action.args
     match action.key:
         case "add column":
-            if not (args["may_exist"] and is_among(action.this, table.column_names)):
-                _unused(table, action.this)
+            if not (args["may_exist"] and action.name in table.column_names):
+                _require_unused(table, action.name)
                 draft.table = with_column(table, action, replace(args["to"].value, id=new_id), draft.catalog)
                 draft.added[new_id] = draft.table.columns[-1]
         case "column constraints":
@@ -135,31 +134,28 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
             names = table.column_names if is_column else table.constraint_names
             if not is_column and action.name in table.length_checks:
                 after = without_constraint(table, action.name)
-            elif not args["may_be_missing"] or is_among(action.this, names):
-                after = (without_column if is_column else _without_constraint)(table, action.this)
+            elif not args["may_be_missing"] or action.name in names:
+                after = (without_column if is_column else _without_constraint)(table, action.name)
             draft.drop(after, f"{action.key.removeprefix('drop ')} {action.name!r}", args["behavior"])
         case "set placement":
             draft.table = with_placement(table, action)
         case "rename":
-            others = [each for each in draft.catalog if each != table.name]
-            draft.table = replace(table, primary_key_name=table.key_name, name=resolved(args["to"], others))
+            draft.table = replace(table, primary_key_name=table.key_name, name=args["to"].name)
         case "rename constraint" | "validate constraint" | "alter constraint":
             table = with_names(table) if action.key == "validate constraint" else table
             fields = {"name": args["to"].name} if "to" in args else action.value
-            draft.table = changes.with_constraint_changed(
-                table, _constraint_name(table, action.this), **fields
-            )
+            _require_constraint(table, action.name)
+            draft.table = changes.with_constraint_changed(table, action.name, **fields)
         case _ if action.this:
-            column = changes.find_column(table, name_of(action.this))
-            draft.table = _with_column_altered(draft, column, action, parsed)
+            draft.table = _with_column_altered(draft, table.column(action.name), action, parsed)
 
 
 def _with_column_altered(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) -> TableSchema:
     table, name, args = draft.table, column.name, action.args
     match action.key:
         case "rename column":
-            others = tuple(each for each in table.columns if each is not column or name == args["to"].name)
-            return table.renamed(name, _unused(replace(table, columns=others), args["to"]))
+            _require_unused(table, args["to"].name)
+            return table.renamed(name, args["to"].name)
         case "set not null" | "drop not null":
             return with_column_changed(table, name, nullable=action.key == "drop not null")
         case "set default" | "drop default":
@@ -167,7 +163,7 @@ def _with_column_altered(draft: Draft, column: ColumnDef, action: Node, parsed: 
                 raise RefusedError(
                     f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9"
                 )
-            return with_default(table, name, action, draft.catalog)
+            return with_default(table, name, action)
         case "drop expression":
             return changes.without_expression(table, column, may_be_missing=args["may_be_missing"])
         case "set type":
@@ -206,8 +202,6 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
     if column.generated and "generated" in action.args:
         fields["generated"] = action.args["generated"].value
     table = with_column_changed(draft.table, column.name, enum=new.enum, domain=new.domain, **fields)
-    if parsed.source is None:  # The store's dialect converts expressions by its own rules.
-        table = without_originals_on(table, column.name)
     if own := draft.added.get(column.id):
         draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
     if using:
@@ -217,9 +211,9 @@ def _with_type(draft: Draft, column: ColumnDef, action: Node, parsed: Parsed) ->
     return table
 
 
-def without_column(schema: TableSchema, name: Node) -> TableSchema:
+def without_column(schema: TableSchema, name: str) -> TableSchema:
     """Drop a column with its constraints and indexes."""
-    dropped = changes.find_column(schema, name_of(name)).name
+    dropped = schema.column(name).name
     if dropped in schema.key_columns or dropped in schema.global_key:
         fix = (
             "" if dropped in schema.declared_key else "; first choose another with SET (partition_key = ...)"
@@ -232,23 +226,22 @@ def without_column(schema: TableSchema, name: Node) -> TableSchema:
     return schema.without_column(dropped)
 
 
-def _without_constraint(schema: TableSchema, name: Node) -> TableSchema:
-    return changes.without_constraint(schema, _constraint_name(schema, name))
+def _without_constraint(schema: TableSchema, name: str) -> TableSchema:
+    _require_constraint(schema, name)
+    return changes.without_constraint(schema, name)
 
 
-def _constraint_name(schema: TableSchema, name: Node) -> str:
-    if (found := resolved(name, schema.constraint_names)) not in schema.constraint_names:
+def _require_constraint(schema: TableSchema, name: str) -> None:
+    if name not in schema.constraint_names:
         known = ", ".join(map(repr, schema.constraint_names)) or "none"
         raise RefusedError(
-            f"table {schema.name!r} has no constraint named {found!r}; it has {known:.500}", sqlstate="42704"
+            f"table {schema.name!r} has no constraint named {name!r}; it has {known:.500}", sqlstate="42704"
         )
-    return found
 
 
-def _unused(schema: TableSchema, name: Node) -> str:
-    if (found := resolved(name, schema.column_names)) in schema.column_names:
-        raise RefusedError(Refused.COLUMN_EXISTS(column=found, table=schema.name))
-    return found
+def _require_unused(schema: TableSchema, name: str) -> None:
+    if name in schema.column_names:
+        raise RefusedError(Refused.COLUMN_EXISTS(column=name, table=schema.name))
 
 
 def _identity_of(schema: TableSchema, column: ColumnDef) -> Identity:

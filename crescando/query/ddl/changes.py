@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import count
 from typing import Any
 
@@ -13,27 +13,10 @@ from crescando.catalog.remarks import with_comments_moved
 from crescando.client.alteration import definitions
 from crescando.client.alteration.changes import alter_table
 from crescando.client.execution.dispatcher import Catalog
-from crescando.errors import NotSupportedError, RefusedError, SpecError
-from crescando.expressions.expression import ColumnName, Identifier, resolve
-from crescando.query.bind.translate import find_table
+from crescando.errors import NotSupportedError, RefusedError, SpecError, UnknownTableError
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.tree import Node
-
-
-def name_of(identifier: Node) -> ColumnName:
-    """Return a name, which matches in any case unless it is quoted."""
-    return (ColumnName if identifier.quoted else Identifier)(identifier.name)
-
-
-def resolved(identifier: Node, names: Iterable[str]) -> str:
-    """Return the one of `names` that an identifier means, or else its own."""
-    return resolve(name_of(identifier), tuple(names))
-
-
-def is_among(identifier: Node, names: Collection[str]) -> bool:
-    """Return whether an identifier means one of `names`."""
-    return resolved(identifier, names) in names
 
 
 def change_table(run: StatementRun, table: str, change: Callable[[TableSchema], TableSchema]) -> None:
@@ -42,9 +25,16 @@ def change_table(run: StatementRun, table: str, change: Callable[[TableSchema], 
     alter_table(run.dispatcher, table, change, run.left_s)
 
 
-def base_table(name: ColumnName, catalog: Catalog) -> TableSchema:
-    """Like `find_table`, but refuse a view."""
-    schema = find_table(name, catalog)
+def table_or_view(name: str, catalog: Catalog) -> TableSchema:
+    """Return the entry with a stored name, or raise `UnknownTableError`."""
+    if name not in catalog:
+        raise UnknownTableError(name, tuple(catalog))
+    return catalog[name]
+
+
+def base_table(name: str, catalog: Catalog) -> TableSchema:
+    """Like `table_or_view`, but refuse a view."""
+    schema = table_or_view(name, catalog)
     if schema.view:
         raise RefusedError(
             f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW",
@@ -53,14 +43,9 @@ def base_table(name: ColumnName, catalog: Catalog) -> TableSchema:
     return schema
 
 
-def find_column(schema: TableSchema, name: ColumnName) -> ColumnDef:
-    """Return a column, or raise `UnknownColumnError`."""
-    return schema.column(resolve(name, schema.column_names))
-
-
 def column_names(schema: TableSchema, names: Sequence[Node]) -> tuple[str, ...]:
-    """Return the exact names of columns."""
-    return tuple(find_column(schema, name_of(each)).name for each in names)
+    """Return the names of columns, or raise `UnknownColumnError`."""
+    return tuple(schema.column(each.name).name for each in names)
 
 
 def with_column_changed(schema: TableSchema, name: str, **fields: Any) -> TableSchema:
@@ -125,7 +110,7 @@ def adopted_index(schema: TableSchema, node: Node) -> tuple[TableSchema, Unique]
     """Return a table without the index that USING INDEX names, and the constraint that replaces it."""
     if schema.id < 0:
         raise NotSupportedError("USING INDEX is not supported in CREATE TABLE; list the columns")
-    name = resolved(node.args["index"], schema.constraint_names)
+    name = node.text("index")
     subject = f"index {name!r} of table {schema.name!r}"
     if name not in schema.constraint_names:
         raise RefusedError(f"{subject} does not exist", sqlstate="42704")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
@@ -20,14 +21,13 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.futures.procedures import finish_regardless
 from crescando.engine.statement.partitioner import with_fingerprint
-from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
+from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
 from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.ddl import changes
 from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.ddl.placement import with_placement, with_stored_bounds
-from crescando.query.describe import describe
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
 from crescando.query.locks.query import plan_row_source
@@ -53,7 +53,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
     role = CLOCK.get().path.role
     entries = {name: each for name, each in (run.planned_for or {}).items() if role or marker_of(name)}
     context, node = replace(context, catalog=verified(run.initial_catalog(), entries)), context.parsed.tree
-    name = changes.resolved(node.this, context.catalog)
+    name = node.name
     if name in context.catalog:
         if node.args["may_exist"]:
             return
@@ -68,7 +68,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
 
 def _create(run: StatementRun, context: PlanContext, name: str, rows: AnswerStream | None) -> None:
     node, role = context.parsed.tree, CLOCK.get().path.role
-    outputs = () if rows is None else _outputs(context, rows)
+    outputs = () if rows is None else rows.types
     schema = with_initial_access(_schema(node, name, outputs, context.catalog), context.catalog, role)
     for key in schema.enforced:
         if isinstance(key, ForeignKey) and key.table in context.catalog:
@@ -92,39 +92,21 @@ def _create(run: StatementRun, context: PlanContext, name: str, rows: AnswerStre
         run.n_created_rows = _fill(run, name, rows)
 
 
-def _outputs(context: PlanContext, rows: AnswerStream) -> tuple[ColumnDef, ...]:
-    """Return the query's columns. A plain string column keeps its declared type."""
-    declared = [""] * len(rows.names)
-    node = context.parsed.tree
-    typed = {n for n, each in enumerate(_column_elements(node)) if "to" in each.args}
-    if any(kind is DataType.STRING and n not in typed for n, kind in enumerate(rows.types)):
-        with suppress(StatementError):  # A parameter may not fit the type that is assumed for it.
-            described = describe(replace(context.parsed, tree=node.expression.copy()), context.catalog)
-            declared = [each.declared if each.type is DataType.STRING else "" for each in described]
-    columns = zip(rows.names, rows.types, declared, strict=True)
-    return tuple(ColumnDef(name, kind, declared=spelling) for name, kind, spelling in columns)
-
-
-def _column_elements(node: Node) -> list[Node]:
-    return [each for each in node.expressions if each.key == "add column"]
-
-
-def _schema(node: Node, name: str, outputs: tuple[ColumnDef, ...], catalog: Catalog) -> TableSchema:
-    columns = _column_elements(node)
-    spare = ColumnDef("", DataType.STRING)  # The insertion reports that the query has too few columns.
+def _schema(node: Node, name: str, outputs: Sequence[DataType], catalog: Catalog) -> TableSchema:
+    """Return the new table. A column without a type gets that of its query's output."""
+    columns = [each for each in node.expressions if each.key == "add column"]
     types = [
-        x.args["to"].value if "to" in x.args else (*outputs[n : n + 1], spare)[0]
-        for n, x in enumerate(columns)
+        x.args["to"].value if "to" in x.args else ColumnDef("", outputs[n]) for n, x in enumerate(columns)
     ]
     if len(columns) > COLUMNS_MAX:
-        TableSchema(name, tuple(types), "").validate()  # Resolving the names takes quadratic time.
+        TableSchema(name, tuple(types), "").validate()  # Adding the columns takes quadratic time.
     options = ((ON_COMMIT, action),) if (action := node.text("on_commit")) else ()
-    schema = located(TableSchema(name, () if columns else outputs, "", options=options), catalog)
+    schema = located(TableSchema(name, (), "", options=options), catalog)
     for each, typed in zip(columns, types, strict=True):
         schema = with_column(schema, each, typed, catalog)
     schema.validate()
     if partition := node.args.get("partition"):
-        key = changes.find_column(schema, changes.name_of(partition.this))
+        key = schema.column(partition.name)
         bounds: list[Any] = [to_stored(x, key.type) if isinstance(x, str) else x for x in partition.value]
         schema = structs.replace(
             schema,

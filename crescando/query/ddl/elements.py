@@ -6,21 +6,21 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from crescando.catalog.constraints import Check, ForeignKey, Identity, Index, Unique, quoted
+from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
 from crescando.catalog.sequences import find_sequence
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.integrity.checks import canonical_check
 from crescando.errors import SpecError, StatementError
 from crescando.query.ddl import changes
-from crescando.query.ddl.changes import column_names, is_among, name_of, resolved
-from crescando.query.ddl.expressions import with_default, with_names_quoted
+from crescando.query.ddl.changes import column_names
+from crescando.query.ddl.defaults import with_default
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import Node
 
 
 def with_column(schema: TableSchema, node: Node, typed: ColumnDef, catalog: Catalog) -> TableSchema:
-    """Append a column, which is like `typed`. An unquoted name that differs only in case is a duplicate."""
-    args, name = node.args, resolved(node.this, schema.column_names)
+    """Append a column, which is like `typed`."""
+    args, name = node.args, node.name
     if "generated" in args:
         typed = replace(typed, generated=args["generated"].value)
     column = replace(typed, name=name, nullable=not args.get("is_required"))
@@ -29,16 +29,14 @@ def with_column(schema: TableSchema, node: Node, typed: ColumnDef, catalog: Cata
         return schema  # Its validation reports the duplicate.
     if "identity" in args:
         return with_new_identity(schema, name, args["identity"], catalog)
-    return with_default(schema, name, node, catalog) if "default" in args else schema
+    return with_default(schema, name, node) if "default" in args else schema
 
 
 def with_new_identity(schema: TableSchema, column: str, node: Node, catalog: Catalog) -> TableSchema:
     """Make a column an identity column, with the SEQUENCE NAME of its options."""
     local, tables = node.text("sequence"), {**catalog, schema.name: schema}
     if local and ((name := schema.namespace.prefix + local) in tables or find_sequence(tables, name)):
-        if node.args.get("is_postgres"):
-            raise StatementError(f'relation "{local}" already exists', sqlstate="42P07")
-        local = ""
+        raise StatementError(f'relation "{local}" already exists', sqlstate="42P07")
     return changes.with_identity(
         changes.with_column_changed(schema, column, sequence=local), column, node.value
     )
@@ -68,9 +66,6 @@ def with_constraints(schema: TableSchema, nodes: Iterable[Node], catalog: Catalo
                 key = ForeignKey(columns, *_target(schema, node, catalog), name=name, **node.value)
                 cleared = column_names(schema, node.args.get("cleared", ()))
                 schema = changes.with_constraint(schema, replace(key, cleared=cleared))
-            case "index":
-                index = Index(name or changes.index_name(schema, columns), tuple(map(quoted, columns)))
-                schema = replace(schema, indexes=(*schema.indexes, index))
     return schema
 
 
@@ -87,20 +82,19 @@ def _with_primary_key(schema: TableSchema, key: tuple[str, ...], name: str) -> T
 
 
 def _with_check(schema: TableSchema, check: Check) -> TableSchema:
-    # The names are quoted at once, since a later action of the statement may rename or drop a column.
     try:
         sql = canonical_check(check.expression, schema)
     except SpecError, StatementError:
         if check.is_enforced:
             raise
-        sql = with_names_quoted(check.expression, schema)
+        sql = check.expression  # It is only recorded.
     return changes.with_constraint(schema, replace(check, expression=sql))
 
 
 def _target(schema: TableSchema, key: Node, catalog: Catalog) -> tuple[str, tuple[str, ...]]:
     """Return what a foreign key references. Only a new table may name one that does not exist yet."""
     tables, table = {**catalog, schema.name: schema}, key.args["table"]
-    if is_among(table, tables) or (key.value.get("is_enforced", True) and schema.id >= 0):
-        target = changes.base_table(name_of(table), tables)
+    if table.name in tables or (key.value.get("is_enforced", True) and schema.id >= 0):
+        target = changes.base_table(table.name, tables)
         return target.name, column_names(target, key.expressions)
     return table.name, tuple(each.name for each in key.expressions)

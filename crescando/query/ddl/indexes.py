@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec.structs import asdict, replace
 
-from crescando.catalog.constraints import Index, Unique, columns_in, quoted
+from crescando.catalog.constraints import Index, Unique, quoted
 from crescando.catalog.references import linked
 from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.attempts import SchemaChange
@@ -15,12 +15,9 @@ from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.errors import CrescandoError, RefusedError, StatementError
-from crescando.expressions.expression import ColumnName
 from crescando.expressions.parser import parse_where
 from crescando.expressions.plugin_calls import refuse_plugins
 from crescando.query.ddl import changes
-from crescando.query.ddl.changes import name_of, resolved
-from crescando.query.ddl.expressions import with_names_quoted
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
@@ -31,7 +28,7 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
     """Execute CREATE INDEX."""
     node = parsed.tree
     fetched = run.initial_catalog()
-    name = changes.base_table(name_of(node.this), fetched).name
+    name = changes.base_table(node.name, fetched).name
     if node.args["modifier"] == "unique":
         changes.change_table(run, name, partial(_with_index, node))
         return
@@ -39,7 +36,7 @@ def create_index(run: StatementRun, parsed: Parsed) -> None:
     change = SchemaChange(run.dispatcher, run.left_s, f"the change of table {name!r}")
 
     def attempt(catalog: Catalog) -> None:
-        old = changes.base_table(ColumnName(name), catalog)
+        old = changes.base_table(name, catalog)
         require_unlocked([old])
         if (new := _with_index(node, old)) != old:
             change.commit([new])
@@ -60,7 +57,7 @@ def try_create_index(dispatcher: Dispatcher, node: Node) -> bool:
 
 def _with_index(node: Node, schema: TableSchema) -> TableSchema:
     args = node.args
-    name = resolved(args["name"], schema.constraint_names) if "name" in args else ""
+    name = node.text("name")
     taken = [*_names(schema, are_constraints=True), *_names(schema, are_constraints=False)]
     if name and name in (schema.constraint_names if args["modifier"] else taken):
         if args["may_exist"]:
@@ -84,12 +81,11 @@ def _index(node: Node, name: str, schema: TableSchema) -> Index:
     args, keys = node.args, node.expressions
     elements = tuple(f"{_sql(each.this, schema)} {each.args['order']}".rstrip() for each in keys)
     classes, method = tuple(each.text("class") for each in keys), node.text("method").lower()
-    included, labels = changes.column_names(schema, node.columns), [each.text("label") for each in keys]
-    if all(labels):  # PostgreSQL's binder supplies them.
-        labels += included
-        labels = [f"{each}{labels[:at].count(each) or ''}" for at, each in enumerate(labels)]
+    included = changes.column_names(schema, node.columns)
+    labels = [*(each.text("label") for each in keys), *included]
+    labels = [f"{each}{labels[:at].count(each) or ''}" for at, each in enumerate(labels)]
     return Index(
-        name or changes.index_name(schema, labels if all(labels) else columns_in(*elements)),
+        name or changes.index_name(schema, labels),
         elements,
         _sql(args["where"], schema) if args["where"] else "",
         "" if method == "btree" else method,
@@ -102,8 +98,8 @@ def _sql(node: Node, schema: TableSchema) -> str:
     if node.key == "stored":
         with suppress(StatementError):  # An index may record what the store cannot evaluate.
             refuse_plugins(parse_where(node.value), "an index")
-        return with_names_quoted(node.value, schema)
-    return quoted(changes.find_column(schema, name_of(node)).name)
+        return str(node.value)
+    return quoted(schema.column(node.name).name)
 
 
 def drop_index(run: StatementRun, parsed: Parsed) -> None:
@@ -124,9 +120,7 @@ def drop_index(run: StatementRun, parsed: Parsed) -> None:
 def _without(node: Node, catalog: Catalog) -> Catalog:
     """Return the tables without the indexes and, with CASCADE, the foreign keys that need them."""
     args, after = node.args, dict(catalog)
-    tables = (
-        [changes.base_table(name_of(args["table"]), catalog)] if args["table"] else list(catalog.values())
-    )
+    tables = [changes.base_table(node.table, catalog)] if args["table"] else list(catalog.values())
     found = [_find(each, node, tables) for each in node.expressions]
     if None in found and not args["may_be_missing"]:
         name = node.expressions[found.index(None)]
@@ -166,10 +160,10 @@ def _find(
             prefix = "" if node.args.get("table") else table.namespace.prefix
             for written in {prefix + each, table.namespace.prefix + each}:
                 indexes.setdefault(written, []).append((table.name, each))
-    found = indexes.get(exact := resolved(name, indexes), [])
+    found = indexes.get(name.name, [])
     if len(found) > 1:
         raise RefusedError(
-            f"tables {found[0][0]!r} and {found[1][0]!r} both have an index named {exact!r}; "
+            f"tables {found[0][0]!r} and {found[1][0]!r} both have an index named {name.name!r}; "
             "use DROP INDEX name ON table",
             sqlstate="42702",
         )

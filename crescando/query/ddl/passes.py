@@ -43,8 +43,7 @@ class Draft:
     def drop(self, table: TableSchema, part: str, behavior: str) -> None:
         """Take a definition that lacks a column or constraint, which `part` names in errors.
 
-        CASCADE drops what depends on it, and RESTRICT refuses. With neither, only the final definition has to
-        satisfy the dependent objects, so a later action can replace a key.
+        CASCADE drops what depends on it, and RESTRICT refuses.
         """
         for each in [x for x in table.columns if x.generated]:
             if not set(columns_in(each.generated)) <= set(table.column_names):
@@ -55,8 +54,6 @@ class Draft:
                 )
                 table = table.without_column(each.name)
         before, self.table = self.table, table
-        if not behavior:
-            return
         # Until a rename, only this action's removals count, not those that an earlier one left open.
         names = {each.id: each.name for each in self.old.columns}
         is_renamed = before.name != self.old.name or any(

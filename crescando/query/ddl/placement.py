@@ -8,7 +8,6 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.errors import StatementError
-from crescando.query.ddl import changes
 from crescando.registry import plugin
 from crescando.schema import (
     HashPartition,
@@ -27,7 +26,7 @@ def with_placement(schema: TableSchema, node: Node) -> TableSchema:
     partition = _partition(node)
     is_reference = isinstance(partition, ReferencePartition)
     if node.this is not None:
-        key = changes.find_column(schema, changes.name_of(node.this)).name
+        key = schema.column(node.name).name
     elif is_reference != schema.is_reference:
         key = next(iter(schema.declared_key), "")
     elif "partitioner" in node.args:

@@ -12,7 +12,6 @@ from crescando.expressions.binder.template import Params
 from crescando.query import views
 from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
 from crescando.query.ddl.access import set_access
-from crescando.query.ddl.changes import name_of
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
 from crescando.query.ddl.locks import lock_tables
@@ -26,7 +25,7 @@ from crescando.sql.tree import Node, Parsed
 def _view_columns(node: Node) -> list[views.ViewColumn]:
     return [
         views.ViewColumn(
-            name_of(x),
+            x.name,
             x.value,
             x.args.get("enum"),
             x.args.get("collation", ""),
@@ -41,16 +40,14 @@ def view_of(context: PlanContext) -> TableSchema:
     node = context.parsed.tree
     context = replace(context, parsed=replace(context.parsed, tree=node.expression.copy()))
     originals, options = node.args.get("originals", ()), node.args.get("view_options", ())
-    return views.define_view(
-        context, name_of(node.this).name, _view_columns(node), node.value, originals, options
-    )
+    return views.define_view(context, node.name, _view_columns(node), node.value, originals, options)
 
 
 def _create_view(run: StatementRun, parsed: Parsed) -> None:
     node = parsed.tree
     views.create_view(
         run,
-        name_of(node.this),
+        node.name,
         _view_columns(node),
         replace(parsed, tree=node.expression.copy()),
         node.value,

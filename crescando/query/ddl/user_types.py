@@ -33,7 +33,7 @@ from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 from crescando.sql.clock import CLOCK
 from crescando.sql.printer import quoted, quoted_name
-from crescando.sql.tree import Parsed, identifier
+from crescando.sql.tree import Parsed
 
 
 def create_type(run: StatementRun, parsed: Parsed) -> None:
@@ -238,7 +238,7 @@ def _cascade(catalog: dict[str, TableSchema], user: TableSchema, oids: set[int])
     else:
         new = user.without_domain_rules()
         for name in lost:
-            new = without_column(new, identifier(name))
+            new = without_column(new, name)
         new = _with_expressions(new, lambda sql: "" if any(x.oid in oids for x in enums_in(sql)) else sql)
         tables, views = dependents(catalog, user, new := new.with_domain_rules())
         catalog.update({each.name: each for each in (new, *tables)})
