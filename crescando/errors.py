@@ -161,7 +161,7 @@ class UnknownName(NamedTuple):
 
 
 class PostgresError(StatementError):
-    """An error of a statement in PostgreSQL's dialect, with the fields of that system's errors.
+    """An error of a SQL statement, with the fields of PostgreSQL's errors.
 
     ``position`` counts characters of the statement from 1; 0 means none. An error that a session raises also
     has the class of its condition, such as `UnknownTableError` or `SqlError`.

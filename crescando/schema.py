@@ -350,7 +350,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     first_id : int
         The `id` that the table had before its first rewrite, or -1.
     originals : tuple of (str, str, str)
-        Set by PostgreSQL's dialect: how its clients see the stored expressions and the query.
+        Set by SQL's DDL: how PostgreSQL's clients see the stored expressions and the query.
     options : tuple of (str, str)
         The settings of a database, the ``ON COMMIT`` action of a temporary table, or `followed`.
     owner : int

@@ -108,7 +108,7 @@ def range_of(kind: DataType) -> tuple[int, int]:
 
 
 def bounds_of(options: Identity, kind: DataType) -> tuple[int, int]:
-    """Return MINVALUE and MAXVALUE. Their defaults include the start, as the store's dialect requires."""
+    """Return MINVALUE and MAXVALUE. Their defaults include the start, which old stores need."""
     least, greatest = range_of(kind)
     low, high = (min(1, options.start), greatest) if options.step > 0 else (least, max(-1, options.start))
     return (

@@ -24,7 +24,7 @@ FUNCTIONS_KEY = "\0sequences"
 """The parameter through which a query in DuckDB receives its `SequenceFunctions`."""
 
 _ARGUMENTS = {**sequences.FUNCTIONS, "sequence_named": (1,), "serial_sequence": (2,)}
-"""The last two resolve names of PostgreSQL's dialect that a statement computes."""
+"""The last two resolve names that a statement computes."""
 
 _RESULTS = {
     "sequence_is_called": DataType.BOOL,

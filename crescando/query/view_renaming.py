@@ -1,6 +1,6 @@
 """Rewrites a view's query for a table or view that gets a new name, or new names for its columns.
 
-The query is edited in place, so that it keeps its layout and its meaning in the store's dialect. The compiler
+The query is edited in place, so that it keeps its layout and its meaning in the store's grammar. The compiler
 generates all names, so an edit is correct if the query compiles to the same program as before.
 """
 

@@ -1,4 +1,4 @@
-"""The aggregates and window functions of both dialects. Scalar functions are in `engine.functions`."""
+"""The aggregates and window functions. Scalar functions are in `engine.functions`."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class Bound(msgspec.Struct, eq=False):
 
 
 Source = str | Bound
-"""What an executor runs. A string is in the store's dialect."""
+"""What an executor runs. A string is a generated query in the store's grammar."""
 
 
 def parsed_from(source: Source) -> Parsed:

@@ -18,7 +18,7 @@ T = TypeVar("T")
 class Clock(NamedTuple):
     """The start of the transaction, or 0 for the actual time, and the session's `postgres.zones` setting.
 
-    Only PostgreSQL's dialect sets a clock. Its translations, and so its plans, are cached per zone and path.
+    Translations, and so their plans, are cached per zone and path.
     """
 
     start_s: float = 0.0

@@ -1,4 +1,4 @@
-"""What the grammars of the store's SQL, its expression strings and PostgreSQL's SQL disagree on."""
+"""What the grammars of SQL, of stored queries and of expression strings disagree on."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Dialect:
     Attributes
     ----------
     name : str
-        As the argument ``dialect`` spells it.
+        ``"postgres"`` or ``"crescando"``.
     lexicon : Lexicon
         The rules of the lexer.
     reserved : frozenset
@@ -106,6 +106,7 @@ CRESCANDO = Dialect(
     nesting_max=32,
     tokens_max=100_000,
 )
+"""The store's grammar, in which the catalog keeps views. No statement of a user is read with it."""
 
 EXPRESSION = replace(
     CRESCANDO,

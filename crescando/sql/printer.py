@@ -1,4 +1,4 @@
-"""Writes a bound query or expression in the store's dialect, in which the catalog stores views and rules."""
+"""Writes a bound query or expression in the store's grammar, in which the catalog stores views and rules."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def _expression(node: Node) -> str:
     key, args = node.key, node.args
     if key in BINARY:
         level = _LEVELS[key]
-        # The dialects disagree on the levels of comparisons and of ||, so those get parentheses.
+        # The grammars disagree on the levels of comparisons and of ||, so those get parentheses.
         left = Level.SUM if level < Level.OTHER else level
         if key == "dpipe":
             left = level if node.this.key == key else Level.ATOM

@@ -3,7 +3,7 @@
 A ``routine`` node has a `Routine` as its value, and its arguments as ``expressions``. A ``relation`` node,
 which takes the place of a table's name, has a `TableSchema` with an id below -1. In either, ``session`` is
 the placeholder of a `SystemSession`. A relation can instead have its columns, by name, as ``rows``.
-No dialect has a syntax for them; a binder creates them.
+No grammar has a syntax for them; a binder creates them.
 """
 
 from __future__ import annotations

@@ -387,7 +387,7 @@ class Parsed:
     locks: bool = False
     """Whether it has a `RowLock` at any depth."""
     source: Any = None
-    """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
+    """The `Bound` statement that has built the tree, unless `text` is in the store's grammar."""
     is_analyze: bool = False
     """Whether its EXPLAIN also executes it."""
     is_verbose: bool = False

@@ -1,4 +1,4 @@
-"""Maps SQL type names to `DataType` and back. Lengths, as in VARCHAR(20), are recorded but not enforced."""
+"""Maps SQL type names to `DataType` and back. In the store's grammar, a length has no effect."""
 
 from __future__ import annotations
 
@@ -12,11 +12,6 @@ _SPELLINGS = {each.name.partition("(")[0]: each.spellings for each in TYPES.valu
 """The SQL spellings of each type, the usual one first. A type's own name is accepted too."""
 
 _TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
-_DECLARED = {
-    **{word: word for word in ("varchar", "char", "nchar", "nvarchar", "uuid")},
-    **dict.fromkeys(("character", "bpchar"), "char"),
-}
-"""The spellings that are recorded even without a length."""
 
 _UNSIGNED = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
 
@@ -33,11 +28,6 @@ def unsigned(kind: DataType) -> DataType:
 
 def read_type(cursor: TokenCursor) -> DataType:
     """Consume a type name with its arguments."""
-    return read_declared_type(cursor)[0]
-
-
-def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
-    """Like `read_type`, but also return the value of `ColumnDef.declared`."""
     token = cursor.peek()
     word = token.text.lower()
     if token.kind != "word":
@@ -64,22 +54,11 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
         name = "timestamp_ntz"
     if len(sizes) > (2 if name == "decimal" else 1):
         raise SqlError(f"the type {word.upper()} has too many arguments", cursor.text, token.start)
-    declared = _DECLARED.get(word, "")
-    if sizes and name in ("string", "bytes"):
-        declared = f"{declared or word}({sizes[0]})"
     try:
         kind = DataType.decimal(*(sizes or (DIGITS_MAX, 3))) if name == "decimal" else DataType(name)
     except SpecError as error:
         raise SqlError(str(error), cursor.text, token.start) from None
-    return read_array_suffix(cursor, kind, declared)
-
-
-def read_array_suffix(cursor: TokenCursor, kind: DataType, declared: str) -> tuple[DataType, str]:
-    """Consume any ``[]`` after a type. The declared type of an array is that of its elements, with ``[]``."""
-    if not cursor.accept("[]"):
-        return kind, declared
-    declared = f"numeric({kind.precision},{kind.scale})" if kind.precision else declared
-    return array_type(kind), declared and f"{declared}[]"
+    return array_type(kind) if cursor.accept("[]") else kind
 
 
 def type_name(kind: DataType) -> str:

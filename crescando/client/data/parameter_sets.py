@@ -47,7 +47,7 @@ def statement_sets(text: str, given: Any) -> list[Params]:
 
 
 def _has_names(text: str) -> bool:
-    # The slice `a[1:n]` of PostgreSQL's dialect looks like a name, but a statement cannot mix the styles.
+    # The slice `a[1:n]` looks like a name, but a statement cannot mix the styles.
     tokens = scan(text, CRESCANDO) if isinstance(text, str) else ()
     return {each.text[0] for each in tokens if each.kind == "parameter"} == {":"}
 

@@ -29,7 +29,7 @@ def classified(frame: plan.WindowFrame) -> plan.WindowFrame:
 
 
 def _is_local_length(term: Expr) -> bool:
-    """Return whether this is the length of an interval in a time zone, as PostgreSQL's dialect writes it."""
+    """Return whether this is the length of an interval in a time zone, as the translation writes it."""
     if isinstance(term, Call) and term.op == "neg":
         term = term.args[0]
     return isinstance(term, Call) and term.op == "shift_length"

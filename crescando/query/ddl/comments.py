@@ -1,4 +1,4 @@
-"""Executes COMMENT of PostgreSQL's dialect."""
+"""Executes COMMENT."""
 
 from __future__ import annotations
 

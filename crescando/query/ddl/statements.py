@@ -10,7 +10,7 @@ from crescando.client.execution import temporary
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.expressions.binder.template import Params
 from crescando.query import views
-from crescando.query.ddl import alter, databases, drop, ignored, indexes, schemas, sequences, user_types
+from crescando.query.ddl import alter, databases, drop, indexes, schemas, sequences, user_types
 from crescando.query.ddl.access import set_access
 from crescando.query.ddl.comments import set_comment
 from crescando.query.ddl.create import create_table
@@ -19,6 +19,7 @@ from crescando.query.ddl.vacuum import vacuum
 from crescando.query.execute.plans import PlanContext, SqlPlan
 from crescando.query.execute.running import COMPLETED, StatementHandle, StatementRun
 from crescando.schema import TableSchema
+from crescando.sql.ignored_settings import require_harmless
 from crescando.sql.tree import Node, Parsed
 
 
@@ -126,5 +127,5 @@ class Definition(SqlPlan):
 def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan one of the `DEFINITIONS`."""
     if context.parsed.tree.key == "pragma":
-        ignored.require_harmless(context.parsed)
+        require_harmless(context.parsed)
     return Definition(context)

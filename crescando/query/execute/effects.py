@@ -177,7 +177,7 @@ def _converted(column: Column, kind: DataType) -> Column:
         return column
     if not len(column) or (column.valid is not None and not column.valid.any()):
         return _nulls(kind, len(column))
-    return RowEvaluator(["value"], [column], "SELECT", {}).compute(ColumnName("value").cast(kind))
+    return RowEvaluator(["value"], [column], "SELECT", {}).compute(ColumnName("value").engine_cast(kind))
 
 
 def _fetched(step: Fetch, batch: _Batch, execution: _Execution) -> Column:

@@ -38,7 +38,7 @@ def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
 class LockingClauses:
     """The locking clauses of a query.
 
-    If one cannot lock its rows, PostgreSQL's dialect refuses it, and the store's has the commit validate it.
+    One that cannot lock its rows is refused if it has NOWAIT or SKIP LOCKED, or its transaction takes locks.
     """
 
     def __init__(self, context: PlanContext, root: Query) -> None:

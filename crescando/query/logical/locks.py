@@ -1,7 +1,6 @@
 """The `Lock` operator: finds the tables of a locking clause, and selects the identities of their rows.
 
-As in PostgreSQL, a clause reaches into the views and subqueries of FROM, but not into WITH queries. In the
-store's dialect it covers those too, so such a query is left to the validation of its commit.
+As in PostgreSQL, a clause reaches into the views and subqueries of FROM, but not into WITH queries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs statements of PostgreSQL's dialect in a session, without the server.
+"""Runs SQL statements in a session, without the server.
 
 `executor` translates and runs them, `parameters` types their values, and `results` names their columns.
 """

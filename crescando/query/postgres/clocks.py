@@ -18,7 +18,6 @@ from crescando.sql.lexer import scan
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, setting_of
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class SetZone(NamedTuple):
@@ -109,7 +108,7 @@ class Clocks:
 
     def of(self, dispatcher: Dispatcher) -> Clock:
         """Return the clock for a statement. The first one of a transaction fixes its time."""
-        if not isinstance(dispatcher, TransactionDispatcher):
+        if not dispatcher.is_transaction:
             return self._clocks.get(dispatcher.home, ACTUAL)
         return self._clocks.get(dispatcher) or self._clocks.setdefault(
             dispatcher, self.of(dispatcher.home)._replace(start_s=time())
@@ -138,4 +137,4 @@ class Clocks:
 
 def _owners(dispatcher: Dispatcher, is_local: bool) -> list[Dispatcher]:
     """Return the transaction, if there is one, and its session unless a change `is_local`."""
-    return [dispatcher] * isinstance(dispatcher, TransactionDispatcher) + [dispatcher.home] * (not is_local)
+    return [dispatcher] * dispatcher.is_transaction + [dispatcher.home] * (not is_local)

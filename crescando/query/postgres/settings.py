@@ -7,8 +7,8 @@ from typing import NamedTuple
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.expressions.values.columns import string_column
-from crescando.query.ddl.ignored import require_harmless
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.ignored_settings import require_harmless
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.tree import Parsed

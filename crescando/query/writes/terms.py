@@ -126,9 +126,8 @@ class RequestTerms(_Terms):
     def _clause(self, term: Expr, place: _Place, bind: Callable[[Binder, Expr], object]) -> Expr:
         """Convert an expression, in which the result of a subquery has the type that it has in a query.
 
-        Where those types do not fit, the results adapt as literals do: a float, for one, can be added to a
-        decimal column. PostgreSQL's dialect has already stated every conversion. The parameters that stand
-        for results adapt first, because the types of a subquery can depend on its own parameters.
+        Where those types do not fit, the results adapt as literals do. The parameters that stand for results
+        adapt first, because the types of a subquery can depend on its own parameters.
         """
         converted = self._converted(term, place)
         subqueries = [each for each in plan.operands([term]) if isinstance(each, plan.Subquery)]

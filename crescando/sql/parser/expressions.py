@@ -80,7 +80,7 @@ class ExpressionParser(Cursor, ABC):
     def _level(self) -> Level:
         key, levels = self.keys[self.at], self.dialect.levels
         if level := levels.get(key):
-            # In the store's dialect these can also be aliases.
+            # In the store's grammar these can also be aliases.
             is_alias = (
                 key in ("similar", "glob", "regexp") and not self.is_postgres and not self._has_operand()
             )
@@ -208,7 +208,7 @@ class ExpressionParser(Cursor, ABC):
         return key, is_qualified
 
     def _list_membership(self, left: Node, test: str, listed: Node, start: int) -> Node:
-        """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN in the store's dialect."""
+        """Return ``= ANY(?)`` or ``<> ALL(?)`` as IN or NOT IN in the store's grammar."""
         if listed.key != "placeholder" or test not in ("eq any", "neq all"):
             message = "ANY and ALL take a subquery; for a list, write IN (a, b), or = ANY(?) with a parameter"
             raise self.failure(message, start)

@@ -1,4 +1,4 @@
-"""PostgreSQL's dialect. A statement keeps the meaning that it has in PostgreSQL, or is refused.
+"""Translates SQL. A statement keeps the meaning that it has in PostgreSQL, or is refused.
 
 `reader` sets up the common parser. The binder resolves the names in its tree, gives every
 expression its PostgreSQL type and builds the store's tree; what it does not know is never passed on.

@@ -184,7 +184,7 @@ def _is_narrow(kind: Type) -> bool:
 
 
 def _was_stored_as(value: Value, column: ColumnDef) -> bool:
-    """Return whether a view of the store's dialect has this type for such an output, which it must keep."""
+    """Return whether a view of an earlier release has this type for such an output, which it must keep."""
     if column.declared or any(value.origin) or value.type.category != "number":
         return False
     if value.type.name == "numeric":
@@ -194,7 +194,7 @@ def _was_stored_as(value: Value, column: ColumnDef) -> bool:
 
 
 def _in_narrow_column(value: Value, column: ColumnDef) -> Value | None:
-    """Keep a computed numeric in the 18 digits of the store's dialect, on which other views depend."""
+    """Keep a computed numeric in the 18 digits of an earlier release, on which other views depend."""
     if column.declared or column.type.precision != DIGITS_MAX or value.type not in (NUMERIC, VARDECIMAL):
         return None
     # A value with further fractional digits must overflow instead of being rounded.
@@ -212,7 +212,7 @@ def _bind_copy(node: Node, binder: StatementBinder) -> None:
     if node.args["is_empty"]:
         query = selected_from(query, numbered(outputs), numbered(outputs))
         query.args["limit"] = Node("limit", expression=literal(0))
-    # The store's dialect can declare a length without enforcing it, so such values may exceed it.
+    # Earlier releases could declare a length without enforcing it, so such values may exceed it.
     used = list(filter(None, binder.used.values()))
     tables = [*used, *map(binder.schemas.__getitem__, sources_of(binder.schemas, used))]
     unenforced = {type_of(x) for table in tables if not table.view for x in table.columns if not x.max_length}

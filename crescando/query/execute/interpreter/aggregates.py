@@ -197,7 +197,7 @@ def _float_totals(
     digits, exponent = float_digits(np.where(is_finite, floats, 0))
     sums = nearest_floats(np.array([ranges.sums(each) for each in digits]), exponent)
     if np.isinf(sums).any():
-        raise DeclinedError  # An overflow is an error in one dialect.
+        raise DeclinedError  # An overflow is an error, except in the views of earlier releases.
     if not is_finite.all():
         is_nan = np.isnan(floats)
         has_plus, has_minus = (ranges.sums(is_nan | (floats == each)) > 0 for each in (np.inf, -np.inf))
