@@ -12,11 +12,9 @@ from crescando.errors import NotSupportedError, RefusedError, SqlError, Statemen
 from crescando.query.bind.expansion import NESTING_MAX
 from crescando.query.cut.plan import CutPlan
 from crescando.query.ddl.rendering import create_view_statement
-from crescando.query.describe import describe
 from crescando.query.execute.analytic import database
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.schema import DataType
-from crescando.sql.parser import parse
 from tests.scale import scaled
 from tests.sql import joins
 from tests.sql.paths import BOTH_PATHS, duckdb_runs, in_duckdb
@@ -405,16 +403,15 @@ def test_limits(store):
         ("SELECT age + ? AS x, ? AS y FROM users LIMIT ?", "float64 date int32", "x:float64 y:date"),
         ("SELECT CAST(? AS DATE) AS d", "string", "d:date"),
         ("SELECT ? AS s FROM users WHERE id = ?", "string", "s:string"),
-        ("UPDATE users SET age = ? RETURNING old.age, age * 2 AS n", "int32", "age:int32 n:int64"),
+        ("UPDATE users SET age = ? RETURNING old.age, age * 2 AS n", "int32", "age:int32 n:int32"),
         ("INSERT INTO users (id) VALUES (1) RETURNING *", "", "id:int32 name:string age:int32"),
         ("DELETE FROM users", "", ""),
-        ("EXPLAIN SELECT 1", "", "plan:string"),
+        ("EXPLAIN SELECT 1", "", "QUERY PLAN:string"),
         ("DROP TABLE users", "", ""),
     ],
 )
 def test_describe(shared, statement, given, expected):
-    types = dict(enumerate(map(DataType, given.split())))
-    columns = describe(parse(statement), shared._dispatcher.catalog(), types)
+    columns = shared.describe(statement, list(map(DataType, given.split()))).columns
     assert " ".join(f"{each.name}:{each.type.value}" for each in columns) == expected
 
 
@@ -426,7 +423,7 @@ GENERATED = {
 
 
 def widened(outcome):
-    """A view stores the types of PostgreSQL, whereas a query computes an integer with 64 bits."""
+    """Ignore the width of integers, since a query can return a wider type than a view of it."""
     if isinstance(outcome[1], str):
         return outcome
     names, types, rows = outcome
