@@ -27,7 +27,7 @@ def both(store, monkeypatch):
         expected = cursor.fetchall()
         if result is not None:
             rows = [tuple(int(x) if isinstance(x, bool) else x for x in row) for row in result.rows()]
-            if "ORDER BY" not in text:
+            if "ORDER BY" not in text or text.startswith("INSERT"):
                 rows, expected = sorted(rows, key=repr), sorted(expected, key=repr)
             assert rows == expected, text[:300]
             if isinstance(result, crescando.Answer):
@@ -40,7 +40,7 @@ def both(store, monkeypatch):
                 assert (result.affected,) == lite.execute("SELECT changes()").fetchone(), text[:300]
 
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as lite:
-        store.sql("DROP TABLE IF EXISTS t, u")
+        store.sql("DROP TABLE IF EXISTS t, u, proposed")
         run("CREATE TABLE t (id INTEGER PRIMARY KEY, a INT, b DOUBLE, s VARCHAR(9))")
         rng = random.Random(1)
         choices = [None, -3, 0, 1, 2, 7], [None, -1.5, 0.25, 2.0], [None, "", "x", "it's", "é"]
@@ -82,11 +82,8 @@ QUERIES = [
     ("SELECT count(*), max(3) WHERE 1 = 2",),
 ]
 
-# Only a query may propose a key twice. SQLite needs the WHERE to parse the statement.
-UPSERT = (
-    "INSERT INTO t (a, id) SELECT * FROM (VALUES (1, 1), (2, 300), (3, 1), (4, 300), (NULL, 2)) v "
-    "WHERE true ON CONFLICT"
-)
+# Unlike VALUES, a query may propose a key twice.
+UPSERT = "INSERT INTO t (a, id) SELECT a, id FROM proposed ORDER BY place ON CONFLICT"
 WRITES = [
     ("INSERT INTO t (s, id) VALUES (?, ?) RETURNING *", ("n", 100)),
     ("INSERT INTO t (s, ID) VALUES (:s, :id) RETURNING id + :id, 1, s AS z", {"s": "n", "id": 101}),
@@ -121,6 +118,8 @@ def test_queries(both):
 
 
 def test_writes(both):
+    both("CREATE TABLE proposed (place INT, a INT, id INT)")
+    both("INSERT INTO proposed VALUES (0, 1, 1), (1, 2, 300), (2, 3, 1), (3, 4, 300), (4, NULL, 2)")
     for write in WRITES:
         both(*write)
         both("SELECT * FROM t")
@@ -138,9 +137,11 @@ def test_table_without_a_key(both):
 def test_conflict_update_of_more_rows_than_a_request_has_steps(both, key):
     both(f"CREATE TABLE u (k INT, s TEXT, n BIGINT, PRIMARY KEY ({key}))")
     both("INSERT INTO u SELECT id, '0', a FROM t")
-    rows = ", ".join(f"({n % 401}, '{n % 2}', {n % 7 or 'NULL'})" for n in range(1_030))
+    rows = ", ".join(f"({n}, {n % 401}, '{n % 2}', {n % 7 or 'NULL'})" for n in range(1_030))
+    both("CREATE TABLE proposed (place INT, k INT, s TEXT, n BIGINT)")
+    both(f"INSERT INTO proposed VALUES {rows}")
     both(
-        f"INSERT INTO u SELECT * FROM (VALUES {rows}) v WHERE true "
+        "INSERT INTO u SELECT k, s, n FROM proposed ORDER BY place "
         f"ON CONFLICT ({key}) DO UPDATE SET n = 2 * n + excluded.n WHERE n <> 2"
     )
     both("SELECT * FROM u")

@@ -45,7 +45,8 @@ def test_every_clause_survives_a_round_trip(store):
                 DEFERRABLE INITIALLY DEFERRED,
             u uuid DEFAULT NULL::uuid,
             CONSTRAINT "the key" PRIMARY KEY (id),
-            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[])) OR (key !~~ 'x%'::text))) NOT VALID
+            CHECK ((((key)::text = ANY ((ARRAY['a;b'::text, 'c'])::text[]))
+                OR (key !~~ 'x%'::text))) NOT VALID
         ) WITH (fillfactor = 100) ENGINE=InnoDB DEFAULT CHARSET=utf8;
         CREATE INDEX by_n ON "order lines" (n);
         CREATE UNIQUE INDEX ON ONLY "order lines" USING btree (u, n DESC) NOT ENFORCED;
