@@ -15,7 +15,7 @@ import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from decimal import Decimal
 from random import Random
 from typing import NamedTuple
@@ -23,6 +23,7 @@ from typing import NamedTuple
 from crescando_postgres.follow import Follower
 
 import crescando
+from tests.stored_sql import stored_sql
 
 COLUMNS = {
     "id": "int",
@@ -83,7 +84,8 @@ WRITTEN_COLUMNS = {name: COLUMNS[name] for name in ("id", "k", "v", "s", "d")}
 class Statement(NamedTuple):
     sql: str
     is_write: bool = False
-    dialect: str = "postgres"
+    is_stored: bool = False
+    """Whether it runs in the grammar of stored views."""
 
 
 class Column(NamedTuple):
@@ -126,9 +128,9 @@ class Generator:
         self._n_aliases, self._common, self._tables = 0, {}, set()
 
     def statement(self):
-        if self._chance(0.005):  # The translation from PostgreSQL's dialect anticipates some of the rules.
+        if self._chance(0.005):  # The translation anticipates some of the rules.
             rows = f"(SELECT k AS c0 FROM children WHERE v > {constant(self._rng, 'int')}) given"
-            return Statement(self._rng.choice(VOLATILE[:2]).format(rows), dialect="crescando")
+            return Statement(self._rng.choice(VOLATILE[:2]).format(rows), is_stored=True)
         # Deeper statements combine more rules, but most of them have an empty result, which hides a fault.
         depth, is_write = self._rng.choice([1, 1, 1, 1, 2]), self._chance(0.12)
         tables = [self._common_table([], depth - 1) for _ in range(self._rng.choice([0, 0, 0, 1, 1, 2]))]
@@ -529,26 +531,19 @@ def differences(store, theirs, seeds, has_functions=False):
         return cursor.fetchall() if cursor.description else []
 
     theirs.execute("SET jit = off")
-    with ExitStack() as stack:
-        by_dialect = {
-            dialect: [
-                stack.enter_context(store.subsession(dialect=dialect, execution=x))
-                for x in ("duckdb", "auto")
-            ]
-            for dialect in ("postgres", "crescando")
-        }
+    with store.subsession(execution="duckdb") as plain, store.subsession(execution="auto") as rewriting:
         for sql in ("CREATE SEQUENCE tickets", CREATE_WRITTEN, *FILL_WRITTEN):
             theirs.execute(sql.replace("CREATE", "CREATE TEMPORARY"))  # It must not be published.
-            by_dialect["postgres"][1].sql(sql)
+            rewriting.sql(sql)
         for seed in seeds:
             statement = Generator(seed, has_functions).statement()
             expected = outcome(in_postgres, statement)
-            plain, rewriting = by_dialect[statement.dialect]
+            run = stored_sql if statement.is_stored else crescando.Session.sql
             sessions = [("without rewrites", plain), ("with rewrites", rewriting)]
             if seed % 8 == 0 or " a LEFT JOIN " in statement.sql:  # A repeated ranking defers its keys.
                 sessions += ("keeping results", rewriting), ("reusing results", rewriting)
             for name, session in sessions:
-                found = outcome(lambda sql, session=session: session.sql(sql).rows(), statement)
+                found = outcome(lambda sql, run=run, session=session: run(session, sql).rows(), statement)
                 if found != expected:
                     outcomes = f"expected {expected!r:.300}\n  {name} {found!r:.300}"
                     yield f"seed {seed}: {statement.sql}\n  {outcomes}"
@@ -595,7 +590,7 @@ def followed_differences(source, seeds, n_storages, has_moves=False):
     keys = ["public.children.k", "public.notes.k"] if has_moves else [f"public.{x}.id" for x in SIZES]
     with (
         source.connect() as theirs,
-        crescando.open(dialect="postgres", storages=n_storages, timeout_s=60) as store,
+        crescando.open(storages=n_storages, timeout_s=60) as store,
         closing(Follower(store, source.url, "p", partition_by=keys)) as follower,
     ):
         follower.wait(60)

@@ -308,7 +308,7 @@ def test_names_stay_data_and_oids_survive_ddl(fresh_server):
 
 
 def test_a_session_without_the_server_has_the_information_schema(loaded):
-    with loaded.store.subsession(dialect="postgres") as session:
+    with loaded.store.subsession() as session:
         text = "SELECT array_agg(column_name) FROM information_schema.columns WHERE column_name ~ $1"
         assert session.sql(text, ["^tit"]).rows() == [(["title", "title"],)]
         for text in ("TABLE pg_class", "SELECT 'book'::regclass", "SELECT current_user"):

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando import ColumnDef, DataType, TableSchema
 from crescando.client.alteration.definitions import Alteration
 from tests.scale import full_only
 from tests.system import require
@@ -86,14 +87,16 @@ def test_a_check_of_dates_does_not_become_one_of_strings(server):
         connection.execute("ALTER TABLE t ALTER a TYPE text, DROP CONSTRAINT c")
 
 
-def test_a_default_in_the_stores_dialect_survives_a_change_of_type():
+def test_a_default_of_the_table_api_survives_a_change_of_type():
+    columns = (
+        ColumnDef("k", DataType.INT32),
+        ColumnDef("a", DataType.INT32, default="CASE 2 WHEN 2 THEN 7 END"),
+        ColumnDef("b", DataType.DATE, default="DATE '2024-01-31'"),
+    )
     with crescando.open() as store:
-        store.sql(
-            "CREATE TABLE t (k INT, a INT DEFAULT CASE 2 WHEN 2 THEN 7 END, b DATE DEFAULT DATE '2024-01-31')"
-        )
-        with store.session("postgres", dialect="postgres") as session:
-            session.sql("ALTER TABLE t ALTER a TYPE text, ALTER b TYPE text")
-            assert session.sql("INSERT INTO t (k) VALUES (1) RETURNING a, b").rows() == [("7", "2024-01-31")]
+        store.create_table(TableSchema("t", columns, ""))
+        store.sql("ALTER TABLE t ALTER a TYPE text, ALTER b TYPE text")
+        assert store.sql("INSERT INTO t (k) VALUES (1) RETURNING a, b").rows() == [("7", "2024-01-31")]
 
 
 @full_only

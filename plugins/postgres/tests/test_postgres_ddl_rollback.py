@@ -132,9 +132,7 @@ def connections(conninfo, is_embedded, **options):
         first, second = (stack.enter_context(ServerThread(x)) for x in (store, store.session("second")))
         theirs = connect(conninfo)
         theirs.execute(f"DROP TABLE IF EXISTS {', '.join(TABLES)} CASCADE")
-        ours = (
-            dbapi.connect(store, autocommit=True, dialect="postgres") if is_embedded else connect(first.url)
-        )
+        ours = dbapi.connect(store, autocommit=True) if is_embedded else connect(first.url)
         yield theirs, ours, connect(second.url)
         catalog = store._dispatcher.backend.refresh_catalog().result()
         assert not [name for name, each in catalog.items() if each.is_hidden or each.locked_by]

@@ -306,7 +306,7 @@ def test_embedded_transactions_retry_and_release_their_ddl():
         gc.collect()
         return abandoned() is None
 
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int)")
         store.sql("CREATE TABLE u AS SELECT 0 AS n")
         attempts = []

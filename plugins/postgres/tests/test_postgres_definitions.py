@@ -7,6 +7,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 
 from crescando.sql.postgres.deparse import expressions
 from tests.scale import full_only, scaled
+from tests.stored_sql import stored_view
 
 # ruff: noqa: E501, F811
 
@@ -144,13 +145,13 @@ def test_common_definitions_are_spelled_as_in_postgresql(ours, referee):
 
 
 @full_only
-def test_views_of_the_stores_dialect_keep_their_meaning(ours, referee, server):
+def test_views_of_old_releases_keep_their_meaning(ours, referee, server):
     outputs = (f"SELECT id, {each} AS x FROM item" for each in cases.cases(NATIVE_OUTPUTS))
     losses = []
     for each in (ours, referee):
         each.execute("SET TIME ZONE 'America/Los_Angeles'")
     for query in (*outputs, *cases.cases(NATIVE_QUERIES)):
-        server.store.sql(f"CREATE VIEW native AS {query}")
+        stored_view(server.store, "native", query)
         expected, sql = _rows(ours, "TABLE native"), _definitions(ours, "native")[0]
         server.store.sql("DROP VIEW native")
         found = [_rows(each, sql) for each in (referee, ours)]
@@ -160,31 +161,31 @@ def test_views_of_the_stores_dialect_keep_their_meaning(ours, referee, server):
     assert not losses, "\n".join(losses)
 
 
-@pytest.mark.parametrize("output", ["arg_max(s, i)", "lag(s) IGNORE NULLS OVER (ORDER BY id DESC)", "f % 2"])
-def test_a_view_with_what_postgresql_lacks_can_be_restored_here(ours, server, output):
-    server.store.sql(f"CREATE VIEW native AS SELECT {output} AS x FROM item")
-    expected, sql = _rows(ours, "TABLE native"), _definitions(ours, "native")[0]
-    server.store.sql("DROP VIEW native")
-    assert _rows(ours, sql) == expected
+def new_view(store, name, query):
+    store.sql(f"CREATE VIEW {name} AS {query}")
 
 
+@pytest.mark.parametrize("create", [new_view, stored_view])
 @pytest.mark.parametrize(
     "query",
     [
+        "SELECT arg_max(s, i) AS x FROM item",
+        "SELECT lag(s) IGNORE NULLS OVER (ORDER BY id DESC) AS x FROM item",
+        "SELECT f % 2 AS x FROM item",
         "SELECT i + 1 AS K, count(*) AS n FROM item GROUP BY ALL ORDER BY k",
         "SELECT count(*) AS n FROM item GROUP BY ALL",
         "SELECT id, row_number() OVER (ORDER BY i, id) AS N FROM item QUALIFY n < 3 ORDER BY id",
     ],
 )
-def test_a_view_with_added_clauses_can_be_restored_here(ours, server, query):
-    server.store.sql(f"CREATE VIEW native AS {query}")
+def test_a_view_with_what_postgresql_lacks_can_be_restored_here(ours, server, query, create):
+    create(server.store, "native", query)
     expected, sql = _rows(ours, "TABLE native"), _definitions(ours, "native")[0]
     server.store.sql("DROP VIEW native")
     assert _rows(ours, sql) == expected
 
 
 def test_a_view_without_an_equivalent_cannot_be_restored(ours, referee, server):
-    server.store.sql("CREATE VIEW peculiar AS SELECT first_mode(s) FROM item")
+    stored_view(server.store, "peculiar", "SELECT first_mode(s) FROM item")
     sql = _definitions(ours, "peculiar")[0]
     assert "crescando_sql('SELECT first_mode(s) FROM item')" in sql
     assert [outcome(each, sql).sqlstate for each in (ours, referee)] == ["42883", "42883"]

@@ -12,6 +12,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 import crescando
 from crescando.datatypes.temporal.interval_strings import lacks_space
 from tests.scale import scaled
+from tests.stored_sql import stored_sql
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -82,7 +83,7 @@ def test_objects_omit_nulls_and_check_all_keys(both, value):
 def test_a_cast_of_a_column_refuses_what_its_stored_predecessor_accepts(both):
     assert outcome(both[0], "SELECT ('d' || id)::interval FROM items").sqlstate == "22007"
     with crescando.open() as store:
-        assert store.sql("SELECT parse_interval('d5'), CAST('d5' AS interval)").rows() == [
+        assert stored_sql(store, "SELECT parse_interval('d5'), CAST('d5' AS interval)").rows() == [
             (timedelta(seconds=5),) * 2
         ]
 

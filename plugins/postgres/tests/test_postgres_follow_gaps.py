@@ -17,14 +17,13 @@ VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root = true)"
 @pytest.mark.parametrize("published", ["ALL TABLES", VIA_ROOT], ids=["union", "root"])
 def test_embedded_queries_fail_while_a_partition_is_absent(pair, published):
     def queries():
-        for session in (pair.store, postgres):
-            assert session.sql("SELECT * FROM t").warnings == ()
-            assert session.sql("SELECT id FROM low").rows() == [(1,)]
-            for bound in (1, 2, 2, 2):  # Plans are shared, and then cached.
-                for source in ("sales", "total", "sales JOIN t USING (id)", "(SELECT id FROM sales) s"):
-                    query = f"SELECT id FROM {source} WHERE id <= {bound}"
-                    yield lambda session=session, query=query: session.sql(query).rows()
-                    yield lambda session=session, query=query: session.sql_nowait(query).result().rows()
+        assert pair.store.sql("SELECT * FROM t").warnings == ()
+        assert pair.store.sql("SELECT id FROM low").rows() == [(1,)]
+        for bound in (1, 2, 2, 2):  # Plans are shared, and then cached.
+            for source in ("sales", "total", "sales JOIN t USING (id)", "(SELECT id FROM sales) s"):
+                query = f"SELECT id FROM {source} WHERE id <= {bound}"
+                yield lambda query=query: pair.store.sql(query).rows()
+                yield lambda query=query: pair.store.sql_nowait(query).result().rows()
         if published == VIA_ROOT:
             table = pair.store.table("sales")
             yield lambda: [(table.count("id = 1"),)]
@@ -33,15 +32,14 @@ def test_embedded_queries_fail_while_a_partition_is_absent(pair, published):
 
     pair.start(f"{TABLES} {PARTED}; CREATE VIEW total AS SELECT min(id) AS id FROM sales", published)
     pair.check()
-    with pair.store.subsession(dialect="postgres") as postgres:
-        for persistence in ("LOGGED", "UNLOGGED", "LOGGED"):
-            pair.change(f"ALTER TABLE high SET {persistence}")
-            for query in queries():
-                if persistence == "LOGGED":
-                    assert query() == [(1,)]
-                else:
-                    with pytest.raises(StatementError, match="SET LOGGED"):
-                        query()
+    for persistence in ("LOGGED", "UNLOGGED", "LOGGED"):
+        pair.change(f"ALTER TABLE high SET {persistence}")
+        for query in queries():
+            if persistence == "LOGGED":
+                assert query() == [(1,)]
+            else:
+                with pytest.raises(StatementError, match="SET LOGGED"):
+                    query()
 
 
 def test_only_the_ancestors_of_an_absent_partition_fail(pair):

@@ -214,7 +214,7 @@ def test_local_tables_keep_code_points_and_writes_can_read_followed_ones(follow)
         connection.execute("DELETE FROM mine USING towns t WHERE t.name = mine.name AND t.name > 'e'")
         assert connection.execute("TABLE mine ORDER BY 1").fetchall() == [(1, "de Bilt"), (3, "DE BILT")]
     with pytest.raises(StatementError, match="cannot depend on a collation"):
-        pair.store.sql("UPDATE mine SET name = collated_upper(name, 'icu:en')")
+        pair.store.table("mine").update(None, "name = collated_upper(name, 'icu:en')").result()
     pair.stop()
     unfollow(pair.store, pair.source.url, "p")
     with psycopg.connect(pair.server.url, autocommit=True) as connection:

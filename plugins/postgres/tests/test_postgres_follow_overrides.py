@@ -139,10 +139,8 @@ def test_casts_of_the_source_are_named(pair):
         unaffected = "z, id::text, z::varchar, concat(z), label(z), 's'::varchar::size"
         both.agree(f"SELECT {unaffected} FROM t ORDER BY id", "TABLE early", "SELECT z FROM g")
         assert ("cast", "from public.size to text") in [each[:2] for each in pair.follower.status.omissions]
-        for dialect in ("postgres", "crescando"):
-            session = pair.store.subsession(dialect=dialect)
-            with session, pytest.raises(StatementError, match=r"public\.size to text"):
-                session.sql("SELECT * FROM above")
+        with pytest.raises(StatementError, match=r"public\.size to text"):
+            pair.store.sql("SELECT * FROM above")
         pair.change("DROP CAST (size AS text)")
         both.agree("SELECT z::text FROM t WHERE id = 1", "TABLE calling ORDER BY 1")
         both.name("public.size to text", "TABLE late")

@@ -47,7 +47,7 @@ def both(request, source_server):
     with (
         source_server.database() as database,
         psycopg.connect(database.url, autocommit=True) as oracle,
-        crescando.open(dialect="postgres", storages=request.param) as store,
+        crescando.open(storages=request.param) as store,
     ):
         oracle.execute("SET TIME ZONE 'UTC'")
         for table, n_rows in (("f", 3_000), ("d", 700)):

@@ -18,7 +18,7 @@ from tests.thresholds import lowered_thresholds  # noqa: F401
 @pytest.mark.parametrize("storages", [1, 3])
 def test_results_agree(source, storages):
     seeds = range(storages * 100_000, storages * 100_000 + scaled(20, 2_000))
-    with source.connect() as theirs, crescando.open(dialect="postgres", storages=storages) as store:
+    with source.connect() as theirs, crescando.open(storages=storages) as store:
         for statement in setup():
             theirs.execute(statement)
             store.sql(statement)
@@ -31,7 +31,7 @@ def test_a_join_without_an_equality_follows_an_outer_join_with_a_subquery(source
     query = """SELECT n.v, p.v FROM notes n
         LEFT JOIN priced p ON p.id = (SELECT count(*) FROM children WHERE k = n.v)
         JOIN children c ON c.id < n.k"""
-    with source.connect() as theirs, crescando.open(dialect="postgres") as store:
+    with source.connect() as theirs, crescando.open() as store:
         for statement in setup():
             theirs.execute(statement)
             store.sql(statement)

@@ -276,7 +276,7 @@ def generated(rng):
 
 
 def test_generated_queries_agree_on_three_partitions(both):
-    with crescando.open(dialect="postgres", storages=3, replication=1) as store:
+    with crescando.open(storages=3, replication=1) as store:
         for each in SETUP:
             store.sql(each)
         for seed in range(scaled(40, 400)):
@@ -293,7 +293,7 @@ def test_generated_queries_agree_on_three_partitions(both):
 @pytest.mark.parametrize("n_rows", [0, 2, CHECKED_ROWS + 1])
 def test_an_answer_can_have_no_columns(n_rows):
     query = "SELECT FROM generate_series(1, ?)"
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         answer = store.sql(query, [n_rows])
         assert store.describe(query).columns == answer.names == ()
     assert answer.rows() == list(answer) == [()] * n_rows

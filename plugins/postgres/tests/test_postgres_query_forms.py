@@ -229,11 +229,11 @@ def test_writes_change_the_same_rows(both, write):
     assert changed(both[0]) == changed(both[1])
 
 
-def test_the_stores_dialect_has_the_same_forms(both, server):
+def test_a_session_without_the_server_has_the_same_forms(both, server):
     rows = server.store.sql(
         "SELECT group_concat(DISTINCT page), string_agg(DISTINCT page, NULL) FROM sales"
     ).rows()
-    assert rows == [("a,b,c,d,e,f,g,h", None)]
+    assert rows == [("a,b,c,d,e,f,g,h", "abcdefgh")]
     limited = "SELECT id, no FROM shops, LATERAL (SELECT no FROM sales ORDER BY no LIMIT seats) s WHERE id < 3 ORDER BY 1, 2"
     assert server.store.sql(limited).rows() == both[1].execute(limited).fetchall()
 

@@ -121,7 +121,7 @@ def sessions(source_server):
     with (
         source_server.database() as source,
         source.connect() as theirs,
-        crescando.open(dialect="postgres", timeout_s=30) as store,
+        crescando.open(timeout_s=30) as store,
     ):
         for statement in SETUP:
             theirs.execute(statement)

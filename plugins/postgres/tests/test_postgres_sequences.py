@@ -29,7 +29,7 @@ def test_statements_have_the_same_outcomes(fresh_server, referee):  # noqa: F811
 
 
 @full_only
-def test_the_embedded_dialect_has_the_same_outcomes(referee):  # noqa: F811
+def test_a_session_without_the_server_has_the_same_outcomes(referee):  # noqa: F811
     def run(statement):
         try:
             result = store.sql(statement)
@@ -42,7 +42,7 @@ def test_the_embedded_dialect_has_the_same_outcomes(referee):  # noqa: F811
         """The store has no command tags, and words its messages differently."""
         return ours == theirs[0] if type(theirs) is tuple else ours is None and str(theirs)[0].isalpha()
 
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         found = differences(run, referee, [x for x in STATEMENTS if not x.startswith("DISCARD")])
     assert not (found := [x for x in found if not is_equivalent(*x[1:])]), "\n".join(map(str, found))
 

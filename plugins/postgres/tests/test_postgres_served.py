@@ -46,7 +46,7 @@ def test_commands_reach_the_server_but_a_second_server_is_refused(served, tmp_pa
     served.execute("CREATE SCHEMA sales")
 
     cli(served.path, "load", tmp_path / "in.csv", "--table", "sales.items", "--key", "k")
-    cli(served.path, "sql", "--dialect=postgres", "INSERT INTO sales.items VALUES (2, 'milk')")
+    cli(served.path, "sql", "INSERT INTO sales.items VALUES (2, 'milk')")
     assert served.execute("UPDATE sales.items SET item = upper(item)").rowcount == 2
     cli(served.path, "export", tmp_path / "out.csv", "--table", "sales.items")
 
@@ -62,7 +62,7 @@ def test_prepared_statements_see_the_writes_and_schema_changes_of_another_client
 
     served.execute("CREATE TABLE fast (k int PRIMARY KEY, v int)")
     served.execute("INSERT INTO fast VALUES (1, 0)")
-    with crescando.connect(served.path, dialect="postgres") as other:
+    with crescando.connect(served.path) as other:
         for n in range(0, 40, 2):
             other.sql("UPDATE fast SET v = v + 1 WHERE k = 1")
             assert read() == [(n + 1,)]

@@ -233,7 +233,7 @@ def test_new_shapes_do_not_evict_those_in_use(both, server, calls, monkeypatch):
 
 def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
     monkeypatch.setattr(dispatcher, "STATEMENTS_MAX", 10)
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY)")
         calls.clear()
         for n in range(30):
@@ -242,8 +242,7 @@ def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
     assert calls["plans"] == 30 + 1
 
 
-@pytest.mark.parametrize("dialect", ["postgres", "crescando"])
-def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch, dialect):
+def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch):
     def nodes_after(numbers):
         for n in numbers:
             store.sql_nowait(f"SELECT count(*) AS n{n} FROM t WHERE id > 1").result()
@@ -252,7 +251,7 @@ def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch, di
         return sum(type(each) is Node for each in gc.get_objects())
 
     monkeypatch.setattr(recent, "UNUSED_MAX", 6)
-    with crescando.open(dialect=dialect) as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY)")
         gc.disable()
         try:
@@ -287,7 +286,7 @@ def test_array_literals_of_other_lengths_and_with_nulls_have_their_own_results(b
 
 def test_a_working_set_can_exceed_the_entries_on_probation(calls, monkeypatch):
     monkeypatch.setattr(recent, "UNUSED_MAX", 3)
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY)")
         for turn in range(4):
             calls.clear()

@@ -45,7 +45,8 @@ def test_spellings_have_the_value_that_postgres_gives_them(server, connections, 
                     write(connection, case.invalid)
     theirs, ours = map(printed, connections)
     assert ours == theirs == theirs[:1] * 2 * len(case.strings)
-    assert {repr(value) for (value,) in server.store.sql("SELECT v FROM t").rows()} == {repr(case.value)}
+    expected = case.value.ljust(4) if case.type == "char(4)" else case.value
+    assert {repr(value) for (value,) in server.store.sql("SELECT v FROM t").rows()} == {repr(expected)}
 
 
 def test_a_comparison_as_text_is_not_normalised(connections):

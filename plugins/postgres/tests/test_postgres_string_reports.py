@@ -139,7 +139,7 @@ def test_only_tied_or_returned_strings_get_a_key(follow, monkeypatch):  # noqa: 
 
 
 def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one():
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
         store.table("t").insert({"id": 1, "d": '{"bb":1,"a":2}'})
         for rows in (
@@ -155,7 +155,7 @@ def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one()
 def test_a_scan_parses_the_selected_documents_once_for_all_fields(monkeypatch):
     parsed, sizes = json_outlines.parsed, []
     monkeypatch.setattr(json_outlines, "parsed", lambda x: sizes.append(len(x.starts)) or parsed(x))
-    with using("numba"), crescando.open(dialect="postgres") as store:
+    with using("numba"), crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
         built = "jsonb_build_object('a', i, 'b', -i, 'c', repeat('x', 80))"
         store.sql(f"INSERT INTO t SELECT i, {built} FROM generate_series(1, 20000) i")

@@ -171,7 +171,7 @@ def test_a_large_result_is_encoded_like_a_small_one(table, formats):
 
 @pytest.mark.parametrize("rare", ["0", "NaN", "1e80"])
 def test_a_column_of_numerics_keeps_the_scale_of_each(rare):
-    with crescando.open(dialect="postgres") as store:
+    with crescando.open() as store:
         answer = store.sql(
             "SELECT CASE WHEN g = 9 THEN $1::numeric "
             "WHEN g % 11 <> 1 THEN round(g::numeric * g * g / 7000, abs(g) % 30) END "
