@@ -183,7 +183,7 @@ class _LiftedPlan(SqlPlan):
     has_run = True
 
     def __init__(self, plan: SqlPlan, text: Bound, literals: tuple[Any, ...], catalog: Catalog) -> None:
-        self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
+        self.catalog, self.keys, self.is_write = catalog, (), plan.is_write
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self.literals = plan, text, literals
         self.functions, self.is_capped = plan.functions, plan.is_capped
@@ -191,8 +191,8 @@ class _LiftedPlan(SqlPlan):
             self.capped = _LiftedPlan(plan.capped, text, literals, catalog)
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
-        context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
-        plan = plan_statement(context).guard_names()
+        context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog)
+        plan = plan_statement(context)
         return plan.capped if self.is_capped and plan.capped else plan
 
     def open_stream(self, run: StatementRun, params: Any) -> AnswerStream | None:
@@ -582,12 +582,8 @@ class Executor:
         with suppress(StatementError):  # The statement reports it in its turn.
             for text, params, planned_for in statements:
                 catalog = verified(transaction.catalog(), planned_for)
-                found = self._lookup(text, catalog, planned_for is not None)
-                plan = (
-                    found
-                    if isinstance(found, SqlPlan)
-                    else self._plan(found, catalog, planned_for is not None)
-                )
+                found = self._lookup(text, catalog)
+                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
                 values = plan.literals if isinstance(plan, _LiftedPlan) else params
                 if not (isinstance(plan := _shared(plan), WritePlan) and plan.is_immediate) or plan.functions:
                     break
@@ -688,12 +684,11 @@ class Executor:
         dispatcher = self.dispatcher
         if type(params) is not tuple:
             params = _copied(params)
-        is_exact = planned_for is not None
         if not self._queued and len(text) <= CACHED_LENGTH_MAX:
             catalog = verified(dispatcher.catalog(), planned_for)
-            found = self._lookup(text, catalog, is_exact)
+            found = self._lookup(text, catalog)
             try:
-                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
+                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
                 if type(text) is Bound:
                     _keep_plan(text, plan, catalog, planned_for, dispatcher)
                 plan = plan.capped if may_stream and plan.capped else plan
@@ -753,7 +748,8 @@ class Executor:
         keys = parameter_keys(parsed)
         with self._dispatcher.on_cached_catalog():
             if parsed.tree.key in (*WRITES, WRITING_WITH):
-                self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
+                # Planning may change the tree. It lacks the statement's clock, so it must not be cached.
+                plan_statement(PlanContext(self._home, parsed_from(text), catalog))
             types = infer(parsed, catalog, given_types(keys, given))
             return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
 
@@ -786,7 +782,7 @@ class Executor:
 
     def kept_plan(self, text: Source, catalog: Catalog) -> SqlPlan | None:
         """Return the cached plan of a translation for a catalog, unless it depends on more than that."""
-        plan: SqlPlan | None = self.cached(_key(text, True))
+        plan: SqlPlan | None = self.cached(_key(text))
         return plan if plan is not None and plan.catalog is catalog and not plan.functions else None
 
     def cache(self, key: Hashable, entry: object) -> None:
@@ -796,23 +792,23 @@ class Executor:
             with self._home.lock:
                 self._dispatcher.statements.pop(unused, None)
 
-    def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
+    def _lookup(self, text: Source, catalog: Catalog) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        plan: SqlPlan | None = self.cached(_key(text, is_exact))
+        plan: SqlPlan | None = self.cached(_key(text))
         if (
             plan is None
             or (plan.catalog is not catalog and plan.catalog != catalog)
             or (plan.functions and plan.functions.are_outdated())
         ):
-            return self._lifted(text, catalog, is_exact) or parsed_from(text)
+            return self._lifted(text, catalog) or parsed_from(text)
         plan.catalog = catalog
         return plan
 
-    def _lifted(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
+    def _lifted(self, text: Source, catalog: Catalog) -> SqlPlan | None:
         """Return the plan that a statement shares with an earlier one that had other literals."""
         if not isinstance(text, Bound) or (lifted := text.lifted) is None:
             return None
-        key = "lifted", _key(lifted[0], is_exact)
+        key = "lifted", _key(lifted[0])
         entry: _SharedEntry | None = self.cached(key)
         if (
             entry is None
@@ -825,8 +821,8 @@ class Executor:
             with suppress(StatementError, RecursionError):
                 shared = entry.functions.run(
                     plan_statement,
-                    PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact),
-                ).guard_names()
+                    PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog),
+                )
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
                 if _is_cut(shared) or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
@@ -835,39 +831,35 @@ class Executor:
             return None
         plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
         plan.has_recurred = bool(entry.recent)
-        if hash(own := _key(text, is_exact)) in entry.recent.copy():
+        if hash(own := _key(text)) in entry.recent.copy():
             self.cache(own, plan)
         entry.recent.append(hash(own))
         return plan
 
-    def _plan(self, parsed: Parsed, catalog: Catalog, is_exact: bool) -> SqlPlan:
-        context = PlanContext(self._dispatcher.home, parsed, catalog, is_exact)
+    def _plan(self, parsed: Parsed, catalog: Catalog) -> SqlPlan:
+        context = PlanContext(self._dispatcher.home, parsed, catalog)
         try:
-            plan = (
-                Explain(context, plan_statement)
-                if parsed.is_explain
-                else plan_statement(context).guard_names()
-            )
+            plan = Explain(context, plan_statement) if parsed.is_explain else plan_statement(context)
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
         is_report = _is_cut(plan)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
-            self.cache(_key(parsed.source or parsed.text, is_exact), plan)
+            self.cache(_key(parsed.source or parsed.text), plan)
         return plan
 
     def _retrying(
         self, text: Source, run: StatementRun, action: Callable[[SqlPlan], Any], known: SqlPlan | None = None
     ) -> Any:
         """Apply `action` to the plan, and again if it failed without effect and may now succeed."""
-        is_exact, attempts = run.planned_for is not None, count()
+        attempts = count()
         while True:
             attempt = next(attempts)
             catalog = verified(run.dispatcher.catalog(), run.planned_for)
-            found = known if known and known.catalog is catalog else self._lookup(text, catalog, is_exact)
+            found = known if known and known.catalog is catalog else self._lookup(text, catalog)
             try:
                 RUNNING.statement = run.text if isinstance(text, Bound) else text
-                return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact))
+                return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog))
             except ReadInterruptedError:
                 if attempt:
                     raise
@@ -1071,10 +1063,9 @@ def _mode_of(level: str | None, is_read_only: bool, locks: bool) -> Mode:
     return replace(Mode.of(level, is_read_only), locks=locks)
 
 
-def _key(text: Source, is_exact: bool) -> Hashable:
+def _key(text: Source) -> Hashable:
     """Return the key of a plan in the statement cache."""
-    key = text.key if isinstance(text, Bound) else text
-    return ("exact", key) if is_exact else key
+    return "plan", text.key if isinstance(text, Bound) else text
 
 
 def _may_be_stale(error: StatementError) -> bool:

@@ -84,8 +84,8 @@ class Explain(SqlPlan):
 
     def _lines(self, run: StatementRun, params: Params, rewrites: Rewrites) -> list[str]:
         # Results are kept by shape, so the plan must have the shapes of an ordinary execution.
-        context = PlanContext(run.dispatcher.home, self._parsed, run.catalog(), self.is_exact)
-        plan = self._planner(context).guard_names()
+        context = PlanContext(run.dispatcher.home, self._parsed, run.catalog())
+        plan = self._planner(context)
         reads: list[Pending] = []
         moves: list[Move] = []
         token, moving = EXPLAINING.set(self._parsed), OBSERVED_MOVES.set(moves)

@@ -112,7 +112,6 @@ class QueryBinder:
         self.may_have_gaps: list[TableSchema] = []
         """The named views, and the tables with options, which all followed ones have."""
         self._locking: dict[Node, Query] = {}
-        self._column_names: set[str] = set()
         self._in_step_of: set[CommonTable] = set()
         self._outer_uses: dict[Query, list[Use]] = {}
 
@@ -123,9 +122,7 @@ class QueryBinder:
     def plan(self, node: Node) -> Query:
         """Bind a query that no other encloses."""
         try:
-            query = self._query(node, NameScope(self._parsed))
-            query.column_names = frozenset(self._column_names)
-            return query
+            return self._query(node, NameScope(self._parsed))
         except RecursionError:
             raise too_deep(self.at(node)) from None
 
@@ -140,7 +137,7 @@ class QueryBinder:
 
     def expressions(self, scope: NameScope) -> ExpressionBinder:
         """Return the binder for the expressions of a scope."""
-        return ExpressionBinder(scope, self.subquery, self.uses, self._column_names)
+        return ExpressionBinder(scope, self.subquery, self.uses)
 
     def subquery(self, node: Node, scope: NameScope, *handled: str) -> Query:
         """Bind a query without its own parentheses. The caller takes care of the arguments `handled`."""

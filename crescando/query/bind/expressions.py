@@ -87,7 +87,7 @@ def session_key(node: Node) -> int | str | None:
 
 
 class ExpressionBinder(StatementTranslator):
-    """Binds expressions, and their subqueries with `query`. It adds to `uses` and to `Query.column_names`.
+    """Binds expressions, and their subqueries with `query`. It adds to `uses`.
 
     Attributes
     ----------
@@ -99,16 +99,10 @@ class ExpressionBinder(StatementTranslator):
 
     negative_position: tuple[NodeLocation, str] | None = None
 
-    def __init__(
-        self,
-        scope: NameScope,
-        query: Callable[[Node, NameScope], Query],
-        uses: list[Use],
-        column_names: set[str],
-    ) -> None:
+    def __init__(self, scope: NameScope, query: Callable[[Node, NameScope], Query], uses: list[Use]) -> None:
         super().__init__(scope.parsed)
         self.scope, self._query = scope, query
-        self._uses, self._column_names = uses, column_names
+        self._uses = uses
         self.calls: list[Aggregation] = []
         self._subqueries: list[_BoundSubquery] = []
         self._shared: dict[object, Expr] = {}
@@ -155,13 +149,11 @@ class ExpressionBinder(StatementTranslator):
         term = self.expression(item.unalias())
         named = term.target if item.key == "column" and isinstance(term, Reference) else None
         name = named.name if isinstance(named, (Field, Output)) else output_name(item)
-        return [Output(name, term, location, item.key == "alias")]
+        return [Output(name, term, location)]
 
     def sort_key(self, node: Node) -> Expr:
         """Bind a key of ORDER BY or DISTINCT ON, where an output name takes precedence over a column."""
         output = self.scope.output(node.this) if node.key == "column" and not node.table else None
-        if output and not (output.has_alias and output.name == node.name):
-            self._column_names.add(node.name)
         return self._reference(output, node) if output else self._key(node, "ORDER BY")
 
     def group_key(self, node: Node) -> Expr | GroupingSet:
@@ -199,7 +191,6 @@ class ExpressionBinder(StatementTranslator):
 
     def _column(self, node: Node) -> Expr:
         found = self.scope.column(node)
-        self._column_names.add(node.name)
         if isinstance(found, Field):
             return self._use(found, node)
         # The alias of a string can be an argument that must be a literal, such as the unit of date_trunc.

@@ -9,7 +9,7 @@ from crescando.engine.statement.shape import Kind
 from crescando.expressions.binder.generated import generated_error
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.bind.scope import Names, NameScope
-from crescando.query.bind.write_binder import ReturningTerms, RowTerms, WriteBinder, width_mismatch
+from crescando.query.bind.write_binder import ReturningTerms, RowTerms, WriteBinder
 from crescando.query.logical import plan
 from crescando.query.logical.building import outputs_of, selecting
 from crescando.query.logical.determinism import is_deterministic
@@ -106,9 +106,6 @@ class MergeBinder(WriteBinder):
         if not action.expressions:
             return []
         targets, overriding = self._targets(action.columns), action.text("overriding")
-        if len(action.expressions) != len(targets):
-            problem = width_mismatch("the row", len(action.expressions), self._schema, targets)
-            raise self._parsed.error(action, problem)
         found = []
         for column, cell in zip(targets, action.expressions, strict=True):
             if cell.key == "default":

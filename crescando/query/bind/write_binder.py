@@ -16,7 +16,7 @@ from crescando.expressions.expression import Expr
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.conflict_targets import ConflictTargets
 from crescando.query.bind.expressions import ExpressionBinder, is_copy
-from crescando.query.bind.scope import Names, NameScope, find_field
+from crescando.query.bind.scope import Names, NameScope
 from crescando.query.bind.translate import StatementTranslator, named_table
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting
@@ -41,14 +41,6 @@ from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import QUERIES, Node, Parsed
 
 _FUNCTIONS_OF_ROWS = frozenset({*SIGNATURES, "generate_series", "unnest"})
-
-
-def width_mismatch(what: str, n_values: int, schema: TableSchema, targets: Sequence[ColumnDef]) -> str:
-    """Return the message for a row that does not fit its INSERT."""
-    return (
-        f"{what} has {counted(n_values, 'value')}, but INSERT INTO {schema.name} expects "
-        f"{len(targets)}: {', '.join(each.name for each in targets)}"
-    )
 
 
 class RowTerms(ExpressionBinder):
@@ -115,11 +107,6 @@ class WriteBinder(QueryBinder):
         return write
 
     def _stored_table(self, node: Node) -> TableSchema:
-        if node.key != "table" or node.this is None or node.this.key != "identifier":
-            raise self._parsed.error(node, "expected a table name")
-        self._only(node, "this", "db", "alias")
-        if alias := node.args.get("alias"):
-            self._only(alias, "this")
         schema = named_table(self._parsed, node, self._catalog)
         if schema.view or is_system_table(schema):
             problem = f"writing to the view {schema.name!r} is not supported; write to its table"
@@ -127,7 +114,7 @@ class WriteBinder(QueryBinder):
         return schema
 
     def _terms(self, kind: type[Terms], scope: NameScope) -> Terms:
-        return kind(scope, self._operand, self.uses, self._column_names)
+        return kind(scope, self._operand, self.uses)
 
     def _operand(self, node: Node, scope: NameScope) -> plan.Query:
         """Bind a subquery. A translation repeats some operands, whose copies must have one result."""
@@ -143,13 +130,6 @@ class WriteBinder(QueryBinder):
             query = query.root.query
         known.append((node, query))
         return query
-
-    def _column(self, identifier: Node) -> ColumnDef:
-        if identifier.this in self._target.names:
-            return self._schema.column(identifier.this)
-        if found := find_field(self._parsed, identifier, self._target.fields):
-            return self._schema.column(found.name)
-        raise self._own.unknown(identifier, self._target.fields)
 
     def _version(self, label: str) -> Names:
         """Return further fields for the written row, which only a qualified name can reach."""
@@ -188,7 +168,7 @@ class WriteBinder(QueryBinder):
     def _assignments(self, owner: Node, terms: RowTerms) -> list[Assignment]:
         error, found, seen = self._parsed.error, list[Assignment](), set[str]()
         for item in owner.expressions:
-            columns, right = [self._column(each.this) for each in item.columns], item.expression
+            columns, right = [self._schema.column(each.name) for each in item.columns], item.expression
             if right.key == "default" and owner.key == "update":
                 right = self._sequence_default(columns[0]) or right
             for column, node in zip(columns, item.columns, strict=True):
@@ -252,7 +232,6 @@ class WriteBinder(QueryBinder):
             query,
             rows,
             computed,
-            are_targets_named=bool(node.columns),
             overriding=node.text("overriding"),
             conflict=conflict,
         )
@@ -260,7 +239,7 @@ class WriteBinder(QueryBinder):
     def _targets(self, listed: Sequence[Node]) -> Sequence[ColumnDef]:
         if not listed:
             return self._schema.columns
-        targets = list(map(self._column, listed))
+        targets = [self._schema.column(each.name) for each in listed]
         counts = Counter(each.name for each in targets)
         if len(counts) < len(targets):
             raise self._parsed.error(
@@ -281,19 +260,12 @@ class WriteBinder(QueryBinder):
         terms = self._terms(_StorageTerms, self._sources.outer)
         defaults = self._defaults_among_calls(values, targets)
         for item in values.expressions:
-            if item.key != "rows":
-                computed.append(len(rows))
-                cells = (
-                    defaults.get(n, x) if x.key == "default" else x for n, x in enumerate(item.expressions)
-                )
-                added = [[self._cell(each, terms) for each in cells]]
-            else:
-                added = item.value
-            for row in added:
-                rows.append(row)
-                if len(row) != len(targets):
-                    problem = width_mismatch(f"row {len(rows)}", len(row), self._schema, targets)
-                    raise self._parsed.error(item, problem)
+            if item.key == "rows":
+                rows += item.value
+                continue
+            computed.append(len(rows))
+            cells = (defaults.get(n, x) if x.key == "default" else x for n, x in enumerate(item.expressions))
+            rows.append([self._cell(each, terms) for each in cells])
         return rows, computed
 
     def _defaults_among_calls(self, values: Node, targets: Sequence[ColumnDef]) -> dict[int, Node]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.column_rows import ColumnRows
@@ -96,7 +96,7 @@ def read_of(
     select = Select(query)
     if not select.has_tables:
         raise UnshareableError
-    single = TableQuery(replace(context, is_exact=True), select, is_lazy=True)
+    single = TableQuery(context, select, is_lazy=True)
     single.bind(ParamValues(typing.values))
     return single, select
 

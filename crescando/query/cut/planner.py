@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 
 from crescando.query.execute.effects import plan_effects
@@ -30,7 +29,7 @@ def plan_select(context: PlanContext, query: plan.Query, *, is_statement: bool) 
     if with_effects := plan_effects(context, query, partial(plan_select, context, is_statement=False)):
         return with_effects
     if not is_statement:
-        context, query = replace(context, is_exact=True), copied(query)
+        query = copied(query)
     evaluate_once(query)
     if context.dispatcher.execution != "auto":
         return AnalyticPlan(context, query, is_statement=is_statement)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -41,6 +42,7 @@ from crescando.schema import (
     RangePartition,
     TableSchema,
 )
+from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.sql.constant import to_stored
 from crescando.sql.tree import Node, Parsed, identifier
@@ -89,7 +91,7 @@ def _create(run: StatementRun, context: PlanContext, name: str, rows: AnswerStre
             verified(run.catalog(), run.planned_for)
         raise
     if rows is not None:
-        run.n_created_rows = _fill(run, name, rows)
+        run.n_created_rows = _fill(run, schema, rows)
 
 
 def _schema(node: Node, name: str, outputs: Sequence[DataType], catalog: Catalog) -> TableSchema:
@@ -184,12 +186,19 @@ def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -
             changes.change_table(run, table.name, change)
 
 
-def _fill(run: StatementRun, table: str, rows: AnswerStream) -> int:
+def _insertion(schema: TableSchema) -> Parsed:
+    """Return an INSERT whose query only stands for the rows of CREATE TABLE AS."""
+    table, query = Node("table", this=identifier(schema.name)), Node("select", expressions=[Node("null")])
+    columns = list(map(identifier, schema.column_names))
+    return Parsed("", Node("insert", this=table, columns=columns, expression=query).linked(), ())
+
+
+def _fill(run: StatementRun, schema: TableSchema, rows: AnswerStream) -> int:
     """Insert the rows of CREATE TABLE AS and return their number; drop the table if that fails."""
+    table = schema.name
     try:
-        query = Node("select", expressions=[Node("null")])  # Stands for the rows.
-        node = Node("insert", this=Node("table", this=identifier(table)), expression=query).linked()
-        context = PlanContext(run.dispatcher.home, Parsed("", node, ()), run.dispatcher.backend.catalog())
+        parsed = parsed_from(Bound("", table, partial(_insertion, schema)))
+        context = PlanContext(run.dispatcher.home, parsed, run.dispatcher.backend.catalog())
         results = ParamValues({ROWS: rows})
         plan = InsertPlan(context, bind_write(context.parsed, context.catalog), results)
         return int(plan.send(run, results).affected)

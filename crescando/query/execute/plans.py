@@ -6,7 +6,7 @@ import copy
 from collections.abc import Sequence, Sized
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import msgspec
 import numpy as np
@@ -29,7 +29,6 @@ from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.execute.query_handle import is_large
 from crescando.query.execute.running import StatementRun
 from crescando.schema import DataType, TableSchema
-from crescando.sql.bound import parsed_from
 from crescando.sql.clock import current_time
 from crescando.sql.tree import Parsed
 
@@ -45,15 +44,11 @@ EXPLAINING: ContextVar[Parsed] = ContextVar("explaining")
 
 @dataclass(frozen=True, slots=True)
 class PlanContext:
-    """What a statement is planned with.
-
-    A plan that `is_exact` runs only on these versions of its tables, and is not planned again in flight.
-    """
+    """What a statement is planned with. The plan runs only on these versions of its tables."""
 
     dispatcher: Dispatcher
     parsed: Parsed
     catalog: Catalog
-    is_exact: bool = False
 
 
 class ParamValues(dict[int | str, Any]):
@@ -111,7 +106,7 @@ class SqlPlan:
     declined: tuple[str, ...] = ()
 
     def __init__(self, context: PlanContext) -> None:
-        self.catalog, self.is_exact = context.catalog, context.is_exact
+        self.catalog = context.catalog
         self.keys, self.functions = context.parsed.keys, plugins.definitions()
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
@@ -176,10 +171,6 @@ class SqlPlan:
         """A plan that sends all its reads at once through its dispatcher, instead of choosing a state."""
         return self
 
-    def guard_names(self) -> Self:
-        """Make requests stale when a new column could take over one of the statement's names."""
-        return self
-
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the execution without starting it."""
         raise NotImplementedError
@@ -198,7 +189,7 @@ class SqlPlan:
 
 
 class RequestPlan(SqlPlan):
-    """A plan that ends in one request. As its `Rebindable`, it plans again if the table changes in flight."""
+    """A plan that ends in one request. It is also the `Rebindable` of that."""
 
     is_immediate = True
     schema: TableSchema
@@ -206,30 +197,22 @@ class RequestPlan(SqlPlan):
 
     def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
-        self._home, self._statement = context.dispatcher, context.parsed.source or context.parsed.text
+        self._home = context.dispatcher
 
     @property
     def schemas(self) -> Sequence[TableSchema]:
         """The schema that the plan was made for."""
         return (self.schema,)
 
-    def context_for(self, catalog: Catalog) -> PlanContext:
-        """Return the context in which to plan the statement again."""
-        if self.is_exact:
-            raise TableChangedError
-        # Trees are large and rarely needed again, so a cached plan does not keep its own.
-        return PlanContext(self._home, parsed_from(self._statement), catalog)
-
     def bound(self, template: Template, *, is_lazy: bool = False) -> RequestBuilder:
         """Return the binding of a template on the plan's table."""
         binding = RequestBuilder(self._home, template, self.schema, is_lazy=is_lazy)
-        # A write may contain the defaults of this version.
-        binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
+        binding.is_for_one_version = True
         return binding
 
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
-        """See `Rebindable.rebind`."""
-        raise NotImplementedError
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        """Refuse a table that has changed in flight. The executor then translates and plans anew."""
+        raise TableChangedError
 
 
 class RequestBuilder:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 from msgspec import structs
@@ -62,7 +62,6 @@ from crescando.query.logical import plan, walk
 from crescando.query.logical.building import relation_names
 from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.logical.plan import Query
-from crescando.query.rewrite.rules import for_any_parameters, normalize_forms
 from crescando.query.rewrite.single_evaluation import evaluate_once
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
@@ -83,7 +82,7 @@ def plan_read(context: PlanContext, written: Query, query: Query, *, is_lazy: bo
     if not select.has_tables:
         return _ConstantQuery(context, select)
     if not is_system_table(select.schema):
-        return TableQuery(context, select, is_lazy=is_lazy, is_merged=query is not written)
+        return TableQuery(context, select, is_lazy=is_lazy)
     groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
     if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
         return "it aggregates a system table"
@@ -141,12 +140,9 @@ class AnalyticPlan(SqlPlan):
 class TableQuery(RequestPlan):
     """A SELECT on one table."""
 
-    def __init__(
-        self, context: PlanContext, select: Select, *, is_lazy: bool, is_merged: bool = False
-    ) -> None:
+    def __init__(self, context: PlanContext, select: Select, *, is_lazy: bool) -> None:
         super().__init__(context)
         self.schema, self._bounds = select.schema, select.bounds
-        self._names = select.query.column_names
         self.may_scan = not _names_keys(select)
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
@@ -168,8 +164,6 @@ class TableQuery(RequestPlan):
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
         self._binding = self.bound(template, is_lazy=is_lazy)
-        # Replacing or dropping a view gives its tables a new version.
-        self._binding.is_for_one_version |= is_merged
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
@@ -178,13 +172,6 @@ class TableQuery(RequestPlan):
             self._needs_all_rows = bool(select.order_by) or select.has_offset or late is not None
             self._capped_shapes: dict[int, tuple[Shape, Shape]] = {}
             self.capped = self._capped_twin()
-
-    def guard_names(self) -> Self:
-        """See `SqlPlan.guard_names`."""
-        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
-        if not self._names.issubset(self.schema.column_names):
-            self._binding.is_for_one_version = True
-        return self
 
     def _rows_template(self, select: Select, items: Sequence[tuple[str, Expr]]) -> Template:
         from crescando.expressions.binder.arguments import with_sort_keys
@@ -278,20 +265,6 @@ class TableQuery(RequestPlan):
         run.check(is_change=False)
         started = self.run_or_submit(run.dispatcher, params)
         return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
-        new = self.functions.run(self._replanned, catalog)
-        return cast(TableQuery, new.capped if self.is_capped and new.capped else new).bind(inputs)
-
-    def _replanned(self, catalog: Catalog) -> TableQuery:
-        context = self.context_for(catalog)
-        normalize_forms(query := bind(context.parsed, catalog))
-        rewritten = for_any_parameters(query) if obstacle_to_read(query) else None
-        new = plan_read(context, query, rewritten.root if rewritten else query, is_lazy=False)
-        # A view may now read another table. The dispatcher looks up the old one for a further resend.
-        if isinstance(new, TableQuery) and self.schema.name in catalog:
-            return new.guard_names()
-        raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"

@@ -6,7 +6,7 @@ example, ``SELECT count(*) FROM orders`` succeeds, but its result must report th
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any
 
 from crescando.client.data.answer import with_warnings
 from crescando.client.execution.answer_stream import AnswerStream
@@ -31,8 +31,3 @@ class WarnedQuery(SqlPlan):
         """See `SqlPlan.open_stream`."""
         stream = self._query.open_stream(run, params)
         return stream and stream.mapped(lambda page: with_warnings(page, self._warnings))
-
-    def guard_names(self) -> Self:
-        """See `SqlPlan.guard_names`."""
-        self._query = self._query.guard_names()
-        return self

@@ -106,8 +106,7 @@ class LockingQuery(SqlPlan):
         if lock is None or not lock.tables or self._clauses.has_nested:
             return
         self._rows, clause, limit = LockedRows(context, lock), lock.tables[0].lock, query.pipeline.limit
-        # Only a plan that its caller can repeat may fail with `TableChangedError` in flight.
-        if context.is_exact and not clause.wait and (limit is None or limit.offset is None):
+        if not clause.wait and (limit is None or limit.offset is None):
             self._strength = clause.strength
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:

@@ -62,7 +62,6 @@ class Output(Struct, eq=False):
     name: str
     term: Expr
     location: Location
-    has_alias: bool = False
 
     def __repr__(self) -> str:
         return f"{self.name}@{id(self)}"
@@ -571,8 +570,6 @@ class Query(Struct, eq=False):
     lock: RowLock | None = None
     negative_position: tuple[Location, str] | None = None
     """The error that a read reports for a key such as -1. DuckDB's path takes the key as a constant."""
-    column_names: frozenset[str] = frozenset()
-    """For the outermost query, the names that would refer to a column of exactly that name."""
     _pipeline: Pipeline | None = None
     _operators: Sequence[Operator] | None = None
     _operands: Sequence[Operand] | None = None

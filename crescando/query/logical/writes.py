@@ -87,7 +87,6 @@ class Insert(Write, frozen=True):
     """A cell is a constant, an expression or `DEFAULT`."""
     computed: Sequence[int] = ()
     """The indexes of the rows that may have more than constants and parameters."""
-    are_targets_named: bool = False
     overriding: str = ""
     conflict: Conflict | None = None
 

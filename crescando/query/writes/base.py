@@ -50,8 +50,8 @@ from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
-from crescando.schema import DataType, TableSchema
-from crescando.sql.bound import parsed_from
+from crescando.schema import DataType
+from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -60,7 +60,7 @@ from crescando.transactions.versions import has_same_definition
 from crescando.transactions.write_paths import Choice, StarvedError
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
-"""The inputs of `rebind`, the request, and what turns its returned rows into the result."""
+"""The parameters, the request, and what turns its returned rows into the result."""
 
 
 def follow_versions(run: StatementRun, catalog: Catalog) -> None:
@@ -92,6 +92,8 @@ class WritePlan(RequestPlan):
     def __init__(self, context: PlanContext, write: Write, results: ParamValues | None = None) -> None:
         super().__init__(context)
         self.schema, self._results = write.target.schema, results
+        # Trees are large and rarely needed again, so a cached plan does not keep its own.
+        self._statement: Bound = context.parsed.source
         self.returning: tuple[ReturnedColumn, ...] = ()
         self._computed: list[tuple[str, Expr]] = []
         self._stored: dict[str, tuple[int | str, DataType]] = {}
@@ -149,19 +151,14 @@ class WritePlan(RequestPlan):
         values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
         return values
 
-    def replanned(self, catalog: Catalog) -> Self:
-        """Return the plan for another catalog, with the same results of its subqueries."""
-        context = self.context_for(catalog)
-        return type(self)(context, bind_write(context.parsed, catalog), self._results)
-
     def rebound_write(self, run: StatementRun, catalog: Catalog) -> tuple[PlanContext, Write]:
-        """Bind the statement again. Even an exact plan follows versions that differ only in their locks."""
+        """Bind the statement again, for versions of its tables that differ only in their locks."""
         follow_versions(run, catalog)
-        context = PlanContext(self._home, parsed_from(self._statement), catalog, self.is_exact)
+        context = PlanContext(self._home, parsed_from(self._statement), catalog)
         return context, bind_write(context.parsed, catalog)
 
     def rebound(self, run: StatementRun, catalog: Catalog) -> Self:
-        """Like `replanned`, by `rebound_write`."""
+        """Return the plan for the result of `rebound_write`, with the same results of its subqueries."""
         return type(self)(*self.rebound_write(run, catalog), self._results)
 
     def run(self, run: StatementRun, params: Any) -> Any:
@@ -238,7 +235,7 @@ class WritePlan(RequestPlan):
             return None
         params, request, compute = self._execution(params)
         request = msgspec.structs.replace(request, is_atomic=True)
-        flight = dispatcher.send_one(request, _AtomicSource(self), params)
+        flight = dispatcher.send_one(request, self, params)
         if self.skips_duplicates or compute:
             flight = SkippingFlight(flight, self.skips_duplicates)
         return ComputedHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
@@ -323,7 +320,7 @@ class WritePlan(RequestPlan):
         request, compute = self.request(values), self._computation(values) if self._computed else None
 
         def finish(returned: Answer) -> Answer:
-            ordered = order.restored(returned, values[PROPOSED])  # `rebind` may have drawn other defaults.
+            ordered = order.restored(returned, values[PROPOSED])
             return compute(ordered) if compute else ordered
 
         return values, request, finish
@@ -343,43 +340,6 @@ class WritePlan(RequestPlan):
         clocked = partial(CLOCK.get().run, compute)  # The handle may compute it in another thread.
         return self.functions.bound_to(clocked) if self.functions else clocked
 
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
-        """See `Rebindable.rebind`."""
-        new = self.functions.run(self.replanned, catalog)
-        # The handle already holds the returned columns and the conflict rule.
-        if new._result_form() != self._result_form():
-            raise TableChangedError
-        return new.request(inputs), None
-
-    def _result_form(self) -> object:
-        returned = self.order.of_inserted if self.order else self.returning
-        return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in returned]
-
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the subqueries."""
         return self.subqueries.explain(run, params) if self.subqueries else []
-
-
-class PlanSource(msgspec.Struct):
-    """The base of a `Rebindable` that differs from a plan only in its `rebind`."""
-
-    plan: WritePlan
-
-    @property
-    def schemas(self) -> Sequence[TableSchema]:
-        return self.plan.schemas
-
-    @property
-    def skips_duplicates(self) -> bool:
-        return self.plan.skips_duplicates
-
-    @property
-    def checks_skipped_rows(self) -> bool:
-        return self.plan.checks_skipped_rows
-
-
-class _AtomicSource(PlanSource):
-    """The `Rebindable` of an all-or-nothing statement."""
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
-        return msgspec.structs.replace(self.plan.rebind(inputs, catalog)[0], is_atomic=True), None

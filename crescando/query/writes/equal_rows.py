@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 from crescando.client.execution.defaults import default_expression
-from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import read_together
 from crescando.client.futures.waiting import Steps, wait
 from crescando.common.logs import get_logger
-from crescando.errors import TableChangedError
 from crescando.expressions.draws import DRAWS, has_draws
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.plans import ParamValues
@@ -101,10 +99,6 @@ class RandomChange(UpdateOrDelete):
         if not isinstance(params, ParamValues) or _REPEATED not in params:
             return request
         return numbered(self._home, request, params[_REPEATED])
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
-        """Refuse, since other rows may now be equal; the executor then plans the statement anew."""
-        raise TableChangedError
 
 
 def _read(run: StatementRun, request: Request) -> Steps[ReadOutcome]:

@@ -30,10 +30,8 @@ from crescando.client.execution.generated import with_generated, with_generated_
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.statement.shape import Kind, Row
-from crescando.engine.validate import with_name_check
 from crescando.errors import (
     NotSupportedError,
-    SqlError,
     TypeMismatchError,
     counted,
 )
@@ -46,7 +44,6 @@ from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
 from crescando.protocol.requests import Arbiters, Request
-from crescando.query.bind.write_binder import width_mismatch
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import writes
@@ -80,7 +77,7 @@ class InsertPlan(WritePlan):
         """See `WritePlan.prepare`."""
         assert isinstance(write, writes.Insert)
         self.prepare_request(context, write, terms)
-        self._kind, self._targets, self._has_query = Kind.INSERT, write.targets, write.query is not None
+        self._kind, self._has_query = Kind.INSERT, write.query is not None
         indexes = {column.name: index for index, column in enumerate(write.targets)}
         filled = tuple(x for x in self.schema.columns if x.name in indexes or is_generated(x))
         self._columns = filled or self.schema.columns  # A MERGE can insert a row of nothing but NULLs.
@@ -106,13 +103,7 @@ class InsertPlan(WritePlan):
         self._borders = context.dispatcher.root.backend.borders
         returning = self.order.of_inserted if self.order else self.returning
         shape = insert_shape(self._kind, self.schema, self._columns, returning)
-        # Any schema change alters a statement that refers to columns without naming them.
-        names_all = write.are_targets_named and len(write.targets) == len(self._columns)
-        names_all &= write.conflict is None or write.conflict.action not in ("IGNORE", "REPLACE")
-        names_all &= not (self.schema.has_rules or self.is_exact)
-        self._shape = (
-            with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
-        )
+        self._shape = msgspec.structs.replace(shape, names=-1)  # Any schema change makes it stale.
         self._bound: BoundTerms = {}
         self._single = self._single_row() if len(self._rows) == 1 else None
 
@@ -315,8 +306,6 @@ class InsertPlan(WritePlan):
             return self._send_by_route(run, values, None)
         stream: AnswerStream = values[ROWS]
         with stream:
-            if (width := len(stream.names)) != len(self._targets):
-                raise SqlError(width_mismatch("each row of the query", width, self.schema, self._targets))
             return self._send_by_route(run, values, QueryRows(stream))
 
     def _send_by_route(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
@@ -378,9 +367,7 @@ class InsertPlan(WritePlan):
     def _load(self, run: StatementRun, batches: Iterator[TypedRows]) -> WriteResult:
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
-        return InsertLoad(run, self.schema, self.column_names, write, rule, batches).execute(
-            may_copy=self.is_exact
-        )
+        return InsertLoad(run, self.schema, self.column_names, write, rule, batches).execute()
 
     def _merge(
         self,

@@ -41,15 +41,15 @@ class InsertLoad:
     rule: LoadRuleName
     batches: Iterator[TypedRows]
 
-    def execute(self, *, may_copy: bool) -> WriteResult:
-        """Load the table that the session sees. Without forks, a transaction `may_copy` it instead."""
+    def execute(self) -> WriteResult:
+        """Load the table that the session sees. Without forks, a transaction copies it instead."""
         run, table = self.run, self.table
         if not isinstance(transaction := run.dispatcher, TransactionDispatcher):
             return self._into_committed()
         if not transaction.can_load(table):
             with suppress(UnmergeableError):
                 return self._into_fork()
-        if not transaction.can_load(table, may_copy=may_copy):
+        if not transaction.can_load(table, may_copy=True):
             raise TransactionTooLargeError(
                 f"with this engine or routing, a transaction can insert only {write_paths.BUSY_ROWS:,} rows "
                 f"or {transaction.backend.request_bytes_max >> 22} MiB at a time; insert the rows in parts, "

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -23,7 +23,6 @@ from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import (
     MemoryFullError,
     ReadFailedError,
-    TableChangedError,
 )
 from crescando.expressions.binder.template import Params, ReturnedColumn, Template
 from crescando.expressions.draws import has_draws
@@ -247,10 +246,6 @@ class JoinedWrite(WritePlan):
         evaluator = RowEvaluator(names, columns, "RETURNING", values)
         labels, terms = zip(*self.returned_terms.outputs, strict=True)
         return Answer.of(returned.position, labels, list(map(evaluator.compute, terms)))
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
-        """Refuse, since the query must run again too; the executor then plans the statement anew."""
-        raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write and its query."""

@@ -7,12 +7,11 @@ One query selects the changes (`merge_input`). They become one statement of a tr
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.engine.statement.shape import Kind
-from crescando.errors import TableChangedError
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, indented
 from crescando.query.execute.running import StatementRun
@@ -57,10 +56,6 @@ class MergePlan(WritePlan):
 
         is_large = partial(has_many_changes, self._parts, run, self.values(params))
         return write_paths.run_routes(facts_of(run, self.schema, is_large=is_large), attempt)
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
-        """Refuse, since the query must run again too; the executor then plans the statement anew."""
-        raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write and its query."""

@@ -6,12 +6,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
+import msgspec
+
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import WriteHandle
-from crescando.errors import CrescandoError, DeadlineError, TableChangedError
+from crescando.errors import CrescandoError, DeadlineError
 from crescando.query.execute.running import StatementRun
-from crescando.query.writes.base import PlanSource, WritePlan
+from crescando.query.writes.base import WritePlan
 from crescando.query.writes.insert import InsertPlan
+from crescando.schema import TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.write_paths import LargeWriteError
@@ -61,11 +64,23 @@ def _write(run: StatementRun, plan: WritePlan, sets: Sequence[Any]) -> int:
     return handle.result(run.left_s).affected
 
 
-class _BatchSource(PlanSource):
-    """The `Rebindable` of `_write`, whose requests cannot be rebound one by one."""
+class _BatchSource(msgspec.Struct):
+    """The `Rebindable` of `_write`. Unlike its plan, it lets a transaction divide the requests."""
 
+    plan: WritePlan
     may_be_divided = True
 
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        return self.plan.schemas
+
+    @property
+    def skips_duplicates(self) -> bool:
+        return self.plan.skips_duplicates
+
+    @property
+    def checks_skipped_rows(self) -> bool:
+        return self.plan.checks_skipped_rows
+
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
-        # `Executor._retrying` plans the statement again.
-        raise TableChangedError
+        self.plan.rebind(inputs, catalog)

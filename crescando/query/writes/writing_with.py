@@ -45,7 +45,7 @@ class WritingWith(SqlPlan):
 
     def _planned(self, part: Part, catalog: Catalog, results: _Results) -> SqlPlan:
         parsed = part.parsed(self._context.parsed, results)
-        return self._planner(replace(self._context, parsed=parsed, catalog=catalog, is_exact=True))
+        return self._planner(replace(self._context, parsed=parsed, catalog=catalog))
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run all parts or none, and return the result of the main statement."""
