@@ -7,6 +7,7 @@ no effect, and the statement is translated again.
 from __future__ import annotations
 
 import re
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -27,7 +28,6 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.expressions.binder.template import Params
-from crescando.query.ddl.statements import view_of
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.execute.plans import PlanContext
@@ -41,6 +41,7 @@ from crescando.query.executor import (
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.errors import classified
 from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
+from crescando.query.postgres.in_transaction import TransactionStatement
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
@@ -60,7 +61,6 @@ from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.postgres.types import BY_OID
 from crescando.sql.search_path import TEMPORARY
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 T = TypeVar("T")
 
@@ -170,6 +170,15 @@ class PostgresExecutor:
         self._translations: _Translations = shared.get("postgres") or shared.setdefault(
             "postgres", _Translations()
         )
+        self._latest: weakref.ref[TransactionStatement] | None = None
+        """The previous statement, if a transaction has started it without the worker."""
+
+    def _keep_order(self) -> None:
+        """Prevent the next statement from overtaking another attempt of the previous one."""
+        if (latest := self._latest) is not None:
+            if (handle := latest()) is not None:
+                handle.keep_place()
+            self._latest = None
 
     @property
     def clock(self) -> Clock:
@@ -195,6 +204,7 @@ class PostgresExecutor:
         may_write: bool = True,
     ) -> Any:
         """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
+        self._keep_order()
         try:
             return self._run(text, params, timeout_s, may_stream, may_write)
         except PostgresError as error:
@@ -228,6 +238,7 @@ class PostgresExecutor:
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
+        self._keep_order()
         with self._classifying(text):
             command_of(text)
             sets = Parameters.of_sets(text := requoted(text), list(params_list))
@@ -239,6 +250,7 @@ class PostgresExecutor:
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
+        self._keep_order()
         try:
             return self._submit_text(text, params, planned_for)
         except PostgresError as error:
@@ -297,7 +309,8 @@ class PostgresExecutor:
     def _submit(self, statement: Submitted) -> Any:
         executor, dispatcher = self._executor, statement.dispatcher
         if dispatcher.home is not dispatcher:
-            return self._enqueue(statement)
+            started = self._start_in_transaction(statement) if dispatcher.is_transaction else None
+            return self._enqueue(statement) if started is None else started
         if executor.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
             try:
                 translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
@@ -312,6 +325,25 @@ class PostgresExecutor:
             dispatcher, lambda run: self._translating(run, statement.text, partial(start, run))
         )
 
+    def _start_in_transaction(self, statement: Submitted) -> TransactionStatement | None:
+        """Start a statement and return its handle, or None if it needs the worker."""
+        executor, dispatcher = self._executor, statement.dispatcher
+        if not executor.is_idle or len(statement.text) > CACHED_LENGTH_MAX:
+            return None
+        try:
+            translated, source, values = self._bind(statement, dispatcher.catalog())
+            if translated.needs_refresh or translated.calls_source:
+                return None
+            started = executor.submit(source, values, translated.used, or_enqueue=False)
+        except StatementError:
+            return None  # As in `_submit`.
+        if started is None:
+            return None
+        complete = partial(self._complete, statement)
+        handle = TransactionStatement.of(executor, statement, translated, started, complete)
+        self._latest = weakref.ref(handle)
+        return handle
+
     def _bind(self, statement: Submitted, catalog: Catalog) -> _Bound:
         return self._translations.bind(
             statement.text, statement.parameters, verified(catalog, statement.planned_for)
@@ -319,14 +351,14 @@ class PostgresExecutor:
 
     def _enqueue(self, statement: Submitted) -> StatementHandle:
         """Queue a statement, which the worker then completes."""
+        return self._executor.enqueue(statement.dispatcher, partial(self._complete, statement))
 
-        def complete(run: StatementRun, catalog: Catalog) -> Any:
+    def _complete(self, statement: Submitted, run: StatementRun) -> Any:
+        def perform(catalog: Catalog) -> Any:
             catalog = verified(catalog, statement.planned_for)
             return self._perform(run, statement.text, statement.parameters, catalog)
 
-        return self._executor.enqueue(
-            statement.dispatcher, lambda run: self._translating(run, statement.text, partial(complete, run))
-        )
+        return self._translating(run, statement.text, perform)
 
     def _start(self, statement: Submitted, run: StatementRun, catalog: Catalog) -> Any:
         translated, source, values = self._bind(statement, catalog)
@@ -372,6 +404,8 @@ class PostgresExecutor:
 
     def define_view(self, text: str) -> TableSchema:
         """Return the entry that a CREATE VIEW would add, without adding it."""
+        from crescando.query.ddl.statements import view_of
+
         run = self._executor.new_run(None)
 
         def define(catalog: Catalog) -> TableSchema:
@@ -424,6 +458,8 @@ class PostgresExecutor:
         return presented(result, translated)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
+        from crescando.transactions.dispatcher import TransactionDispatcher
+
         # Values of other types can need another translation, and so another request.
         batches: list[tuple[Source, list[Any]]] = []
         translated = None if sets else self._translations.translate_without_values(text, (), catalog)

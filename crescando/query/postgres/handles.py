@@ -64,7 +64,7 @@ class Answered(_Handle[Answer], Struct, gc=False, eq=False):
 
 
 class TranslatedHandle(DelegatingHandle, Struct, eq=False):
-    """A translation that was started outside a transaction. `_enqueue` starts the statement again."""
+    """A translation that has been started. `_enqueue` starts the statement again."""
 
     _dispatcher: Dispatcher
     _started: Any
