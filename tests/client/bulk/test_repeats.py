@@ -27,7 +27,7 @@ def opened():
 
 @pytest.fixture(params=["", "UNIQUE"], ids=["plain", "validated"])
 def store(opened, request):
-    opened.sql(f"CREATE TABLE t (id BIGINT PRIMARY KEY, note TEXT {request.param}, seen TIMESTAMP)")
+    opened.sql(f"CREATE TABLE t (id BIGINT PRIMARY KEY, note TEXT {request.param}, seen TIMESTAMPTZ)")
     yield opened
     opened.drop_table("t")
 
