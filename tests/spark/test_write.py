@@ -347,7 +347,7 @@ def test_constraints_and_defaults_hold(
     assert store.sql(f"SELECT count(*), min(state) FROM {name}").rows() == [(3, "new")]
     store.sql(f"CREATE VIEW {name}_view AS SELECT id FROM {name}")
     with pytest.raises(CrescandoError, match="is a view"):
-        extract(spark, f"{name}_view", **at)
+        load(extract(spark, f"{name}_view", **at), f"{name}_view", **at)
     store.sql(f"DROP VIEW {name}_view")
 
 
