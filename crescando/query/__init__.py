@@ -1,9 +1,9 @@
 """Plans and executes SQL statements.
 
-`executor.Executor`, behind ``Session.sql``, parses a statement and caches its plan. A query passes four
+`executor.Executor`, behind ``Session.sql``, caches the plans of translations. A query passes four
 stages: `bind`, `rewrite`, `cut` and `execute`. They share the operators of `logical`, whose types come from
-`typer`. `writes` and `locks` build on queries, and `ddl` and `views` change the catalog. `describe` and
-`inference` report the types of results and parameters, and `usage` the objects that a statement uses.
+`typer`. `writes` and `locks` build on queries, and `ddl` and `views` change the catalog. `describe`
+reports the types of results, and `usage` the objects that a statement uses.
 
 Avoid reference cycles in plans, because full garbage collections are rare. To add a clause:
 

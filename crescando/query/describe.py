@@ -13,12 +13,12 @@ from crescando.expressions.expression import Placeholder
 from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.bind.with_parts import Input, no_rows, parts_of
 from crescando.query.bind.write_statements import bind_write
-from crescando.query.inference import list_keys, sample, type_sources
 from crescando.query.logical import walk
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.plan import Output, Query
 from crescando.query.typer import TypedColumn, Typing
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.constant import normalise
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 from crescando.sql.writing_with import WRITING_WITH
 
@@ -26,7 +26,7 @@ ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
 
 def describe(
-    parsed: Parsed, catalog: Catalog, parameter_types: Mapping[int | str, DataType] | None = None
+    parsed: Parsed, catalog: Catalog, types: Mapping[int, DataType] | None = None
 ) -> tuple[ColumnDef, ...]:
     """Return the columns that a statement returns; none for DDL, or a write without RETURNING.
 
@@ -41,25 +41,28 @@ def describe(
     if parsed.tree.key == WRITING_WITH:
         results: dict[Input, Answer] = {}
         for part in parts_of(parsed):
-            columns = describe(part.parsed(parsed, results), catalog, parameter_types)
+            columns = describe(part.parsed(parsed, results), catalog, types)
             results[Input(part)] = no_rows(columns)
         return columns
     if parsed.tree.key not in WRITES:
-        return _of_query(bind(parsed, catalog), samples(parsed, parameter_types or {}))
+        return _of_query(bind(parsed, catalog), _samples(parsed, types or {}))
     if not (clause := parsed.tree.args.get("returning")):
         return ()
     if parsed.tree.key == "merge":
         merge = bind_write(parsed, catalog)
         assert isinstance(merge, MergeInto)
-        return _of_query(merge.as_query(), samples(parsed, parameter_types or {}))
+        return _of_query(merge.as_query(), _samples(parsed, types or {}))
     binder = QueryBinder(parsed, catalog)
     sources = binder.write(parsed.tree)
     terms = binder.expressions(sources.scope("old", "new"))
     outputs = [each for item in clause.expressions for each in terms.outputs(item)]
-    values = samples(parsed, parameter_types or {})
+    values = _samples(parsed, types or {})
 
     def returned(typing: Typing) -> Sequence[TypedColumn]:
-        type_sources(typing, sources)
+        for table in sources.common:
+            typing.common_table(table)
+        for source in filter(None, (sources.target, sources.other)):
+            typing.source(source)
         return typing.outputs(outputs)
 
     inner = walk.queries_in(each.term for each in outputs)
@@ -93,16 +96,24 @@ def _outputs(queries: Sequence[Query]) -> list[Output]:
     return [output for each in queries for output in each.pipeline.outputs]
 
 
-def samples(parsed: Parsed, types: Mapping[int | str, DataType]) -> dict[int | str, Any]:
+def _samples(parsed: Parsed, types: Mapping[Any, DataType]) -> dict[int | str, Any]:
     """Return a value of its type for each parameter."""
-    values = {key: sample(types.get(key, DataType.STRING)) for key in parsed.keys}
-    return values | {key: (values[key],) for key in (list_keys(parsed) if values else ())}
+    values = {key: normalise(types.get(key, DataType.STRING).descriptor.sample) for key in parsed.keys}
+    return values | {key: (values[key],) for key in (_list_keys(parsed) if values else ())}
 
 
-def parameter_keys(parsed: Parsed) -> Sequence[int | str]:
-    """Return the key of each value that a statement takes, including the numbers that it skips."""
-    positions = [key for key in parsed.keys if isinstance(key, int)]
-    return range(max(positions) + 1) if positions else parsed.keys
+def _list_keys(parsed: Parsed) -> set[int | str]:
+    """Return the parameters that take a list, as in ``x IN $1``."""
+    fields = (each.args.get("field") for each in parsed.tree.walk() if each.key == "in")
+    return {each.value for each in fields if each and each.key == "placeholder"}
+
+
+def parameter_types(parsed: Parsed, types: Sequence[DataType | None]) -> tuple[DataType | None, ...]:
+    """Return the types that a translation has inferred. A list has the type of its items."""
+    lists = _list_keys(parsed)
+    return tuple(
+        kind.descriptor.element or kind if kind and key in lists else kind for key, kind in enumerate(types)
+    )
 
 
 def given_types(keys: Sequence[int | str], given: ParameterTypes | None) -> dict[int | str, DataType]:

@@ -15,7 +15,7 @@ class Description:
     ----------
     parameters : tuple of DataType or None
         The type of each parameter: by position for ``?`` and ``$1``, and in order of first appearance for
-        ``:name``. It is None if nothing in the statement determines it.
+        ``:name``. A list has the type of its items, and a ``numeric`` has no fixed scale.
     columns : tuple of ColumnDef
         The columns of the result; empty for DDL, or a write without RETURNING. An output that is just a
         table's column keeps its `declared` type. Every output is reported as nullable.

@@ -88,8 +88,8 @@ if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
     from crescando.query.cut.plan import CutPlan
     from crescando.query.cut.shared_join import SharedJoin
-    from crescando.query.describe import ParameterTypes
     from crescando.query.description import Description
+    from crescando.schema import DataType
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 CACHED_LENGTH_MAX = 1 << 15
@@ -737,21 +737,20 @@ class Executor:
         """Return the tables that the next statement would be planned for."""
         return self.dispatcher.catalog()
 
-    def describe(self, text: Source, given: ParameterTypes | None) -> Description:
-        """Describe a statement; see `Session.describe`."""
-        from crescando.query.describe import describe, given_types, parameter_keys
+    def describe(self, text: Source, types: Sequence[DataType | None]) -> Description:
+        """Describe a translation whose parameters have these types; see `Session.describe`."""
+        from crescando.query.describe import describe, parameter_types
         from crescando.query.description import Description
-        from crescando.query.inference import infer
 
         self._dispatcher.check_usable()
         parsed, catalog = parsed_from(text), self.catalog()
-        keys = parameter_keys(parsed)
+        parameters = parameter_types(parsed, types)
         with self._dispatcher.on_cached_catalog():
             if parsed.tree.key in (*WRITES, WRITING_WITH):
                 # Planning may change the tree. It lacks the statement's clock, so it must not be cached.
                 plan_statement(PlanContext(self._home, parsed_from(text), catalog))
-            types = infer(parsed, catalog, given_types(keys, given))
-            return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
+            known = {key: kind for key, kind in enumerate(parameters) if kind}
+            return Description(parameters, describe(parsed, catalog, known))
 
     def wait_for_queue(self, timeout_s: float | None) -> None:
         """Wait until the queued statements have completed or been sent."""

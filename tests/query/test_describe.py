@@ -15,7 +15,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 
-VALUES = {"bool": True, "string": "a", "date": dt.date(2020, 1, 1), "decimal(9,2)": Decimal("1.25")}
+VALUES = {"bool": True, "string": "a", "date": dt.date(2020, 1, 1), "vardecimal": Decimal("1.25")}
 VALUES |= {"timestamp": dt.datetime(2020, 1, 1, tzinfo=dt.UTC), "float64": 2.5}
 VALUES["int16"] = "1"  # An int would be an int32.
 
@@ -42,7 +42,7 @@ def store():
         ("SELECT substr(name, $1), coalesce($2, big), $3 || name FROM t", "int32 int64 string"),
         ("SELECT CASE WHEN $1 THEN $2 ELSE n END FROM t WHERE $3 OR NOT $4", "bool int16 bool bool"),
         ("SELECT id FROM t WHERE id = $1 + $2::int AND length(name) > $3", "int32 int32 int32"),
-        ("SELECT id FROM t WHERE $1 IS NULL OR price = $1", "decimal(9,2)"),
+        ("SELECT id FROM t WHERE $1 IS NULL OR price = $1", "vardecimal"),
         ("SELECT id FROM t WHERE day + $1::int > $2 AND at - INTERVAL '1 day' > $3", "int32 date timestamp"),
         ("SELECT t.id FROM t JOIN u ON u.t_id = t.id AND weight > $1 WHERE u.id = $2", "float64 int64"),
         ("SELECT n, sum(price), avg(big) FROM t GROUP BY n HAVING count(*) > $1", "int64"),

@@ -49,17 +49,17 @@ from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, take
 from crescando.query.postgres.results import presented
 from crescando.query.postgres.settings import Setting
 from crescando.query.visible_schemas import VisibleSchemas
-from crescando.schema import DataType, TableSchema
+from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
 from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.postgres.diagnosis import Diagnosis
-from crescando.sql.postgres.fields import data_type_of, oid_of
+from crescando.sql.postgres.fields import oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
-from crescando.sql.postgres.types import BY_OID
+from crescando.sql.postgres.types import data_type_of
 from crescando.sql.search_path import TEMPORARY
 
 T = TypeVar("T")
@@ -69,6 +69,10 @@ _TRANSLATED = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "select ", "insert ",
 _COMMANDS = frozenset(
     ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "show", "start")
 )
+_ALTERNATIVES = {
+    "COPY": "Use crescando load or crescando export.",
+    "SHOW": "To list the tables, use store.tables(), or .tables in the shell.",
+}
 
 
 def command_of(text: str) -> Control | SetClock | Setting | None:
@@ -87,11 +91,6 @@ def command_of(text: str) -> Control | SetClock | Setting | None:
 
 def _may_create_temporary(text: str) -> bool:
     return "temp" in (lower := text.lower()) and _TEMPORARY.search(lower) is not None
-
-
-def _array_type(oid: int) -> DataType | None:
-    kind = BY_OID.get(oid)
-    return kind.data_type if kind and kind.is_array else None
 
 
 class _Bound(NamedTuple):
@@ -151,7 +150,8 @@ class _Translations:
         else:
             translated = self.translate_without_values(text, (), catalog)
         if translated.kind == "other":
-            raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql")
+            hint = _ALTERNATIVES.get(translated.tag, "")
+            raise PostgresError("0A000", f"{translated.tag} is not supported by Session.sql", hint=hint)
         return _bound(translated, parameters, partial(self.explain, text, parameters.oids, catalog))
 
     def explain(
@@ -394,13 +394,8 @@ class PostgresExecutor:
             )
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         stored = self._executor.describe(translated.source, types)
-        # A numeric or an array has no fixed type in the store, which infers one from the other operand.
-        inferred, columns = dict(enumerate(stored.parameters)), stored.columns if translated.outputs else ()
-        arrays = map(_array_type, translated.parameter_oids)
-        return Description(
-            tuple(types[n] or inferred.get(n) or array for n, array in enumerate(arrays)),
-            tuple(replace(x, name=y.name) for x, y in zip(columns, translated.outputs, strict=True)),
-        )
+        columns = zip(stored.columns if translated.outputs else (), translated.outputs, strict=True)
+        return Description(stored.parameters, tuple(replace(x, name=y.name) for x, y in columns))
 
     def define_view(self, text: str) -> TableSchema:
         """Return the entry that a CREATE VIEW would add, without adding it."""

@@ -4,16 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crescando.datatypes import POSTGRES, STORED_AS
 from crescando.schema import DataType, TableSchema
 from crescando.sql.postgres import oids
-
-_DATA_TYPES = {
-    **{each.oid: STORED_AS[name] for name, each in POSTGRES.items() if name != "numeric"},
-    oids.NAME: DataType.STRING,
-    oids.CHAR: DataType.STRING,
-    oids.OID: DataType.INT64,
-}
 
 
 class ResultField(NamedTuple):
@@ -45,8 +37,3 @@ def table_oid(schema: TableSchema) -> int:
 def oid_of(kind: DataType | None) -> int:
     """Return the PostgreSQL type that holds the values of a store type; ``text`` if it is unknown."""
     return oids.TEXT if kind is None else kind.descriptor.postgres[0].oid
-
-
-def data_type_of(oid: int) -> DataType | None:
-    """Return the store type of a PostgreSQL type, or None if the value decides, as for ``numeric``."""
-    return _DATA_TYPES.get(oids.built_in(oid))

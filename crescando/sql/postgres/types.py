@@ -188,3 +188,9 @@ def type_of(column: ColumnDef) -> Type:
 def field_of(column: ColumnDef) -> ResultField:
     """Return the field for a stored column."""
     return type_of(column).field(column.name, (0, 0))
+
+
+def data_type_of(oid: int) -> DataType | None:
+    """Return the store's type for the values of a parameter. A numeric can have any scale."""
+    kind = BY_OID.get(oids.built_in(oid))
+    return kind and (VARDECIMAL if kind == NUMERIC else kind).data_type

@@ -16,11 +16,14 @@ from crescando.cli.main import main
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
+    NotSupportedError,
     PostgresError,
+    SqlError,
     StatementError,
     TableChangedError,
 )
 from tests.sql import differential
+from tests.stored_sql import stored_sql
 from tests.system import require
 
 SETUP = (
@@ -143,7 +146,7 @@ def test_numpy_parameters(store):
 def test_describe_and_explain(store):
     described = store.describe("SELECT ID + 1, code FROM items WHERE day = $1 AND id > $2 AND price = $3")
     assert described.parameters[:2] == (DataType.DATE, DataType.INT64)
-    assert described.parameters[2].is_decimal
+    assert described.parameters[2] is DataType("vardecimal")
     assert [each.name for each in described.columns] == ["?column?", "code"]
     assert store.describe("SELECT $1", [DataType.DATE]).columns[0].type is DataType.DATE
     assert store.describe("BEGIN").columns == store.describe("DROP TABLE items").columns == ()
@@ -279,3 +282,40 @@ def test_a_client_of_a_served_store(store, tmp_path):
 def test_a_statement_must_be_a_string(shared):
     with pytest.raises(StatementError, match="must be a str"):
         shared.sql(b"SELECT 1")
+
+
+def test_the_runner_of_a_server_translates_a_string(store):
+    runner = store.sql_runner()
+    runner.run_or_submit("CREATE TABLE ran (id int PRIMARY KEY, n int8)", (), {}).result()
+    assert runner.run_or_submit("INSERT INTO ran VALUES (?, 300)", (1,), {}).result().affected == 1
+    assert store.sql("SELECT id, n FROM ran").rows() == [(1, 300)]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("SHOW TABLES", r"store\.tables\(\)"),
+        ("COPY t TO STDOUT", "crescando export"),
+        ("RESET work_mem", "RESET is not supported"),
+        ("SET statement_timeout = 5", "pass timeout_s"),
+        ("SET LOCAL crescando.reuse = off", "use SET and RESET"),
+    ],
+)
+def test_an_unsupported_command_is_refused_with_its_alternative(store, text, message):
+    with pytest.raises(NotSupportedError, match=f"(?i){message}"):
+        store.sql(text)
+
+
+def test_a_generated_statement_can_only_be_a_query(store):
+    for text in ("DELETE FROM t", "DROP TABLE t", "BEGIN", "WITH d AS (DELETE FROM t) SELECT 1"):
+        with pytest.raises(SqlError, match="expected SELECT"):
+            stored_sql(store, text)
+
+
+def test_an_index_expression_keeps_a_keyword_that_is_also_a_column(store):
+    store.sql('CREATE TABLE spans (id int PRIMARY KEY, "end" int)')
+    store.sql('CREATE UNIQUE INDEX ON spans ((CASE WHEN "end" > 0 THEN "end" END))')
+    store.sql("INSERT INTO spans VALUES (1, 0), (2, 0), (3, 1)")
+    with pytest.raises(CrescandoError) as raised:
+        store.sql("INSERT INTO spans VALUES (4, 1)")
+    assert raised.value.sqlstate == "23505"
