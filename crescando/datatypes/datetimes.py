@@ -9,6 +9,7 @@ from functools import partial
 from crescando.common.dates import dt
 from crescando.datatypes.registry import BY_CLASS, DataType, Descriptor, PostgresType, register
 from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND, clock_string
+from crescando.errors import TypeMismatchError
 
 DATE_MIN, DATE_MAX = -719_162, 2_932_896
 TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
@@ -38,6 +39,15 @@ def microseconds(value: dt.datetime) -> int:
 
 def _date(stored: int) -> dt.date:
     return dt.date.fromordinal(_EPOCH_DAY + stored)
+
+
+def _datetime(epoch: dt.datetime, stored: int) -> dt.datetime:
+    try:
+        return epoch + timedelta(microseconds=stored)
+    except OverflowError:
+        # A parameter such as datetime.max in a western zone is a valid bound, but exceeds the range in UTC.
+        message = "timestamp out of range; years 1 to 9999 are supported"
+        raise TypeMismatchError(message, sqlstate="22008") from None
 
 
 def _parse_date(string: str) -> int:
@@ -95,7 +105,7 @@ def _timestamp(
         arrow=lambda pa: pa.timestamp("us", "UTC" if has_zone else None), spark=spark,
         # Instants are passed as UTC without a zone, so the host's time zone cannot affect them.
         duckdb="TIMESTAMP", spellings=spellings, family="timestamp", bounds=(TIMESTAMP_MIN, TIMESTAMP_MAX),
-        to_python=lambda stored: epoch + timedelta(microseconds=stored), from_python=microseconds,
+        to_python=partial(_datetime, epoch), from_python=microseconds,
         parse=partial(_parse_timestamp, has_zone), format=partial(_format_timestamp, "+00" * has_zone),
     )
 

@@ -22,7 +22,7 @@ from crescando.expressions.translate import Translator
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import with_column_changed
 from crescando.query.ddl.defaults import converted_default, with_default
-from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity
+from crescando.query.ddl.elements import with_column, with_constraints, with_new_identity, with_sequence
 from crescando.query.ddl.passes import Draft
 from crescando.query.ddl.placement import with_placement
 from crescando.query.ddl.sequences import change_sequence, detach_sequence
@@ -163,6 +163,8 @@ def _with_column_altered(draft: Draft, column: ColumnDef, action: Node, parsed: 
                 raise RefusedError(
                     f"column {name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9"
                 )
+            if "sequence" in args:
+                return with_sequence(table, name, action.text("sequence"), draft.catalog)
             return with_default(table, name, action)
         case "drop expression":
             return changes.without_expression(table, column, may_be_missing=args["may_be_missing"])

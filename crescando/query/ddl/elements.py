@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
-from crescando.catalog.sequences import find_sequence
+from crescando.catalog.sequences import SERIALS, find_sequence, nextval_sql
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.integrity.checks import canonical_check
 from crescando.errors import SpecError, StatementError
@@ -29,7 +29,19 @@ def with_column(schema: TableSchema, node: Node, typed: ColumnDef, catalog: Cata
         return schema  # Its validation reports the duplicate.
     if "identity" in args:
         return with_new_identity(schema, name, args["identity"], catalog)
+    if "sequence" in args:
+        return with_sequence(schema, name, node.text("sequence"), catalog)
     return with_default(schema, name, node) if "default" in args else schema
+
+
+def with_sequence(schema: TableSchema, column: str, local: str, catalog: Catalog) -> TableSchema:
+    """Make a column serial with a sequence of this name, or share the sequence if it exists by now."""
+    name = schema.namespace.prefix + local
+    if find_sequence({**catalog, schema.name: schema}, name):
+        return changes.with_column_changed(schema, column, identity=None, default=nextval_sql(name))
+    declared = SERIALS.get(schema.column(column).type, "")
+    schema = changes.with_column_changed(schema, column, declared=declared)
+    return with_new_identity(schema, column, Node("identity", -1, Identity(), sequence=local), catalog)
 
 
 def with_new_identity(schema: TableSchema, column: str, node: Node, catalog: Catalog) -> TableSchema:

@@ -17,7 +17,7 @@ from crescando.sql.parser.alterations import PASSES, is_rename
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.defaults import default_of, parse_stored, written_default
 from crescando.sql.postgres.deparse import constants
-from crescando.sql.postgres.elements import bind_element, bound_default, row_expression, stored
+from crescando.sql.postgres.elements import bind_column_default, bind_element, row_expression, stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Scope, position_of
 from crescando.sql.postgres.statement_binder import StatementBinder
@@ -181,7 +181,7 @@ class _Table:
                 self.defaults.pop(name, None)
                 self.serials.discard(name)
                 if "default" in args:
-                    args["default"] = bound_default(args["default"], column.type, name, self.binder)
+                    bind_column_default(action, column.type, self.schema.name, self.binder)
             case "set not null":
                 self.required.add(name)
             case "drop not null":

@@ -9,6 +9,7 @@ from crescando.sql.postgres.families import datetimes
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.loose_constants import adapted
 from crescando.sql.postgres.scope import Scope, position_of
+from crescando.sql.postgres.sequences import missing_sequence
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import assigned, resolved, scalar
@@ -21,7 +22,7 @@ def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
     args = node.args
     if node.key == "add column":
         if "default" in args:
-            args["default"] = bound_default(args["default"], type_of(args["to"].value), node.name, binder)
+            bind_column_default(node, type_of(args["to"].value), table, binder)
         if "generated" in args:
             written, kind = args["generated"], type_of(args["to"].value)
             value = scalar(assigned(binder.expression(written), kind, node.name))
@@ -35,6 +36,21 @@ def bind_element(node: Node, table: str, binder: StatementBinder) -> None:
     elif node.key == "foreign key" and node.table != table and binder.system:
         # In an embedded session, a key may precede its table, as in scripts for SQLite.
         binder.schema_of(node.table, position_of(args["table"]))
+
+
+def bind_column_default(node: Node, kind: Type, table: str, binder: StatementBinder) -> None:
+    """Bind the default of a column or of SET DEFAULT in place.
+
+    In an embedded session, ``nextval`` of a missing sequence makes an integer column serial.
+    """
+    default = node.args.pop("default")
+    name = missing_sequence(default, table, binder.names) if kind.is_integer and not binder.system else ""
+    # PostgreSQL would share the sequence of a serial column in the same statement.
+    serials = (each for each in binder.body.expressions if "identity" in each.args) if binder.body else ()
+    if name and not any(name.endswith(f"_{each.name}_seq") for each in serials):
+        node.args["sequence"] = name
+    else:
+        node.args["default"] = bound_default(default, kind, node.name, binder)
 
 
 @deferring("default")

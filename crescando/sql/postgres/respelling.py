@@ -16,6 +16,7 @@ from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres.any_case import WORDS, Words, respelled, words_of
 from crescando.sql.postgres.resolver import Resolver
+from crescando.sql.postgres.schema_alias import replace_alias
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.search_path import Name
@@ -32,17 +33,19 @@ _Binding = tuple[Translated, TreeTemplate | None]
 _Bind = Callable[[Statement], _Binding]
 
 
-def bound_in_any_case(statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind) -> _Binding:
+def bound_in_any_case(
+    statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind, *, is_embedded: bool
+) -> _Binding:
     """Apply `bind` to a statement, and again with names in any case if it misses a table or column."""
     try:
-        return _bound(statement, schemas, bind)
+        return _bound(statement, schemas, bind, is_embedded)
     except PostgresError as error:
         if error.sqlstate not in _MISSING:
             raise
         missed = error
     again = Statement(statement.text)
     words = words_of(again.reader.tokens)
-    translated, template = call_with(WORDS, words, lambda: _bound(again, schemas, bind))
+    translated, template = call_with(WORDS, words, lambda: _bound(again, schemas, bind, is_embedded))
     if _may_mean_unpublished(translated, words, schemas):
         raise missed
     # Another client can create a table with the exact name, which using this one would not reveal.
@@ -64,8 +67,11 @@ def _may_mean_unpublished(translated: Translated, words: Words, schemas: Mapping
     return False
 
 
-def _bound(statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind) -> _Binding:
+def _bound(
+    statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind, is_embedded: bool
+) -> _Binding:
     body = statement._body
+    absent = replace_alias(statement, schemas) if is_embedded else ()
     if WORDS.get() is not None:
         _respell_with_queries(body, Resolver(schemas))
     if statement.kind == "ddl":  # Its planner would notice a missing name too late for a second attempt.
@@ -73,7 +79,11 @@ def _bound(statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind
     elif WORDS.get() is not None:
         for write in [each for each in body.walk() if each.key in WRITES and each.this]:
             _respell_write(write, Resolver(schemas))
-    return bind(statement)
+    translated, template = bind(statement)
+    if absent:  # Another client can create the schema, which using its alias would not reveal.
+        translated.absent += absent
+        translated.needs_refresh = True
+    return translated, template
 
 
 def _respell_with_queries(body: Node, names: Resolver) -> None:

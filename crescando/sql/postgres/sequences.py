@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.catalog.names import SEQUENCE_ENTRY
+from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
 from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.engine.functions.formatting import quote_ident
 from crescando.errors import PostgresError
@@ -56,8 +56,7 @@ def bind_call(binder: ScalarBinder, node: Node) -> Value:
 
 def _sequence(binder: ScalarBinder, node: Node, caller: str) -> Node:
     """Return the expression for a stored name. A constant is resolved now, so stored SQL follows a rename."""
-    while (node := node.unnest()).key == "cast" and node.args["to"].value in (TEXT, _REGCLASS):
-        node = node.this
+    node = _without_casts(node)
     if node.key == "string" and not node.value.isdecimal():
         return literal(sequence_named(binder.names, node.value))
     if binder.inputs.is_stored:
@@ -70,6 +69,26 @@ def _sequence(binder: ScalarBinder, node: Node, caller: str) -> Node:
     else:
         raise missing(caller, [value])
     return function("sequence_named", scalar(value).node)
+
+
+def _without_casts(name: Node) -> Node:
+    while (name := name.unnest()).key == "cast" and name.args["to"].value in (TEXT, _REGCLASS):
+        name = name.this
+    return name
+
+
+def missing_sequence(default: Node, table: str, names: Resolver) -> str:
+    """Return the name in a default ``nextval('name')`` if the table's schema could have it, but lacks it."""
+    call = default.unnest()
+    if call.key != "function" or call.this != "nextval" or len(call.expressions) != 1:
+        return ""
+    if (string := _without_casts(call.expressions[0])).key != "string" or string.value.isdecimal():
+        return ""
+    name, own = Name.parse(string.value), namespace_of(table, names.schemas)
+    if names.relation(name) or (name.schema and names.path.namespace(name.schema) != own):
+        return ""
+    names.stored(own, name.local)  # It refuses a reserved name.
+    return name.local
 
 
 def sequence_row(name: str) -> tuple[Node, list[Value]]:

@@ -95,7 +95,9 @@ class PostgresTranslator:
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         statement = parsed or Statement(text)
-        translated, template = bound_in_any_case(statement, schemas, partial(self._bound, schemas, oids))
+        translated, template = bound_in_any_case(
+            statement, schemas, partial(self._bound, schemas, oids), is_embedded=self._system is None
+        )
         for warning in misread_units(statement.reader.tokens) if translated.source else ():
             _log.warning("%s", warning)  # A write has no result that could carry it.
             translated.warnings += (warning,)
@@ -151,6 +153,6 @@ def _parsed(
 ) -> Parsed:
     """Bind a statement as it is written, because the shared plan has failed or does not exist."""
     translated, _ = bound_in_any_case(
-        Statement(text), schemas, lambda each: each.bound(schemas, oids, system)
+        Statement(text), schemas, lambda each: each.bound(schemas, oids, system), is_embedded=system is None
     )
     return parsed_from(translated.source)

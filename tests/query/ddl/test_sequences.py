@@ -219,3 +219,37 @@ def test_format_3_declares_the_name_of_a_sequence(store):
     table = replace(table, columns=(replace(table.columns[0], declared="nextval numbers"),))
     [sequence] = sequences_of(catalog.schemas_of(State((table,), table.id + 1)).values())
     assert (sequence.name, sequence.column.is_serial) == ("numbers", True)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "CREATE TABLE d (x int, id int DEFAULT nextval('q'))",
+        "CREATE TABLE d (x int); ALTER TABLE d ADD id bigint DEFAULT nextval('public.Q'::regclass)",
+        "CREATE TABLE d (x int, id int); ALTER TABLE d ALTER id SET DEFAULT nextval('q')",
+    ],
+)
+def test_a_default_with_a_missing_sequence_makes_its_column_serial(store, script):
+    run(store, script)
+    assert run(store, "INSERT INTO d (x) VALUES (0), (0) RETURNING id") == [(1,), (2,)]
+    assert run(store, "SELECT nextval('q'), pg_get_serial_sequence('d', 'id')") == [(3, "public.q")]
+
+
+def test_columns_share_a_sequence_that_their_defaults_declare(store):
+    run(store, "CREATE TABLE d (x int DEFAULT nextval('q'), y int DEFAULT nextval('q'))")
+    assert sorted(run(store, "INSERT INTO d DEFAULT VALUES RETURNING *")[0]) == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        "x text DEFAULT nextval('q')",
+        "x int DEFAULT nextval('q') + 1",
+        "x int DEFAULT nextval('other.q')",
+        "x int DEFAULT nextval('d_id_seq'), id serial",
+    ],
+)
+def test_other_defaults_need_their_sequence(store, columns):
+    with pytest.raises(errors.CrescandoError) as caught:
+        run(store, f"CREATE TABLE d ({columns})")
+    assert caught.value.sqlstate == "42P01"

@@ -2,6 +2,7 @@
 
 import pickle
 from contextlib import closing
+from datetime import datetime, timedelta, timezone
 
 import pytest
 
@@ -104,3 +105,13 @@ def test_classes_of_the_dbapi(store, sql, kinds):
         connection.cursor().execute(sql)
     known = dbapi.ProgrammingError, dbapi.DataError, dbapi.NotSupportedError
     assert {each for each in known if isinstance(caught.value, each)} == kinds
+
+
+@pytest.mark.parametrize("n_rows", [1, 1000])
+@pytest.mark.parametrize(("limit", "hours"), [(datetime.max, -5), (datetime.min, 5)])
+def test_a_parameter_beyond_the_range_in_utc_is_a_bound_but_not_a_result(store, limit, hours, n_rows):
+    moment = limit.replace(tzinfo=timezone(timedelta(hours=hours)))
+    assert store.sql("SELECT now() < ?", [moment]).rows() == [(hours < 0,)]
+    with pytest.raises(TypeMismatchError) as caught:
+        store.sql(f"SELECT ?::timestamp FROM generate_series(1, {n_rows})", [moment]).rows()
+    assert caught.value.sqlstate == "22008"
