@@ -51,7 +51,7 @@ def run_store(table: crescando.Table, calls: list[Call], in_flight: int) -> Outc
         "group": lambda s, p: table.aggregate_nowait(
             group_by="carrier", n=agg.count(), d=agg.sum("dep_delay")
         ),
-        "top": lambda s, p: table.select_nowait(columns, order_by="dep_delay desc", limit=10),
+        "top": lambda s, p: table.select_nowait(columns, order_by="dep_delay desc nulls last", limit=10),
         "limit": lambda s, p: table.select_nowait(limit=5),
     }
 

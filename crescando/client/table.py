@@ -18,6 +18,7 @@ import msgspec
 from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
+from crescando.client.alteration.new_definitions import new_constraint
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses
 from crescando.client.execution.dispatcher import Dispatcher
@@ -203,7 +204,9 @@ class Table:
         """
 
         def added(schema: TableSchema) -> TableSchema:
-            return msgspec.structs.replace(schema, constraints=(*schema.constraints, constraint))
+            return msgspec.structs.replace(
+                schema, constraints=(*schema.constraints, new_constraint(constraint, schema))
+            )
 
         alter_table(self._dispatcher, self.name, added, timeout_s)
 
@@ -374,8 +377,8 @@ class Table:
         distinct : bool
             Whether to remove duplicate rows. NULLs compare equal.
         order_by : sequence of str or Expr, optional
-            Sort keys such as ``"x"``, ``"x desc nulls first, 2"`` or ``col("x").desc()``. The primary key
-            breaks ties. With `distinct`, keys refer to output columns.
+            Sort keys such as ``"x"``, ``"x desc nulls first, 2"`` or ``col("x").desc()``. NULL sorts
+            highest, and the primary key breaks ties. With `distinct`, keys refer to output columns.
         offset : int
             The number of rows to skip.
         limit : int, optional

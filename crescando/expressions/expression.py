@@ -6,6 +6,7 @@ nothing, so constructs that need a truth value raise an error.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from functools import partial, reduce
@@ -33,6 +34,9 @@ INTERVAL = "interval_"
 
 CLOCKS = frozenset({"current_date", "current_timestamp"})
 """The calls that SQL writes without parentheses. A column of the same name takes precedence."""
+
+SQL = "sql "
+"""Prefix of the calls that `sql_call` makes."""
 
 Operand = Any
 """An `Expr`, or a Python or NumPy scalar that becomes a literal."""
@@ -165,11 +169,11 @@ class Expr:
     def __abs__(self) -> Expr:
         return call("abs", self)
 
-    def __round__(self, digits: int = 0) -> Expr:
-        return call("round", self, digits)
+    def __round__(self, digits: int | None = None) -> Expr:
+        return self.round(digits)
 
     def __pow__(self, exponent: Operand) -> Expr:
-        return call("power", self, exponent)
+        return sql_function("power", self, exponent)
 
     # Predicates.
     def isin(self, values: Iterable[object] | Placeholder) -> Expr:
@@ -193,12 +197,15 @@ class Expr:
         return connect("and", call(">=", self, low), call("<=", self, high))
 
     def like(self, pattern: str | Expr, escape: str | None = None) -> Expr:
-        """Match a pattern: ``%`` is any string and ``_`` any character, unless `escape` precedes it."""
-        return call("like", self, pattern, *(() if escape is None else (escape,)))
+        """Match a pattern: ``%`` is any string and ``_`` any character, unless `escape` precedes it.
+
+        The default escape character is the backslash. Pass an empty string for none.
+        """
+        return like_call("like", self, pattern, escape)
 
     def ilike(self, pattern: str | Expr, escape: str | None = None) -> Expr:
         """Match a pattern as `like` does, ignoring case."""
-        return call("ilike", self, pattern, *(() if escape is None else (escape,)))
+        return like_call("ilike", self, pattern, escape)
 
     def is_distinct_from(self, other: Operand) -> Expr:
         """Test inequality, treating NULL as an ordinary value."""
@@ -230,8 +237,11 @@ class Expr:
 
     # Functions.
     def cast(self, kind: DataType | str) -> Expr:
-        """Convert to another type. A value that does not fit causes an error for its row."""
-        return self.engine_cast(data_type(kind))
+        """Convert to a `DataType`, or to the one of this name, as SQL's CAST does.
+
+        Numbers are rounded. A value that does not fit causes an error for its row.
+        """
+        return Call(f"{SQL}cast:$1", (self,), data_type(kind))
 
     def engine_cast(self, kind: DataType) -> Expr:
         """Apply the engine's conversion, which truncates numbers. Plans and stored definitions use it.
@@ -257,24 +267,24 @@ class Expr:
         return call("substr", self, start, length)
 
     def concat(self, other: Operand) -> Expr:
-        """Append a string."""
-        return call("concat", self, other)
+        """Append a string, like SQL's ``||``: the result is NULL if either operand is."""
+        return sql_call("concat", "$1 || $2", self, other)
 
     def floor(self) -> Expr:
         """Round down to a whole number."""
-        return call("floor", self)
+        return sql_function("floor", self)
 
     def round(self, digits: int | None = None) -> Expr:
         """Round to `digits` decimal places."""
-        return call("round", self) if digits is None else call("round", self, digits)
+        return sql_function("round", self, *(() if digits is None else (digits,)))
 
     def trunc(self, unit: str) -> Expr:
         """Truncate a date or timestamp to its year, quarter, month, week, day, hour, minute or second."""
-        return call(trunc_operator(unit), self)
+        return sql_call(trunc_operator(unit), f"date_trunc('{unit.lower()}', $1)", self)
 
     def extract(self, unit: str) -> Expr:
         """Return a field: a unit of `trunc`, dow (0 is Sunday), isodow, doy, isoyear or epoch."""
-        return call(extract_operator(unit), self)
+        return sql_call(extract_operator(unit), f"extract({unit.lower()} FROM $1)", self)
 
     # Output.
     def alias(self, name: str) -> Aliased:
@@ -282,11 +292,11 @@ class Expr:
         return Aliased(self, name)
 
     def desc(self) -> Ordering:
-        """Sort by this expression in descending order, NULLs last."""
+        """Sort by this expression in descending order, NULLs first."""
         return Ordering(self, True)
 
     def asc(self) -> Ordering:
-        """Sort by this expression in ascending order, NULLs first."""
+        """Sort by this expression in ascending order, NULLs last."""
         return Ordering(self, False)
 
 
@@ -423,13 +433,16 @@ class Call(Expr):
         return self.args
 
     def __repr__(self) -> str:
-        if self.op in _INFIX:
-            return f" {_INFIX[self.op]} ".join(_parenthesized(arg) for arg in self.args)
-        if self.op in _PREFIX:
-            return f"{_PREFIX[self.op]}{_parenthesized(self.args[0])}"
-        if self.op == "cast" and self.target is not None:
+        name, template = sql_parts(self.op)
+        if name in _INFIX:
+            return f" {_INFIX[name]} ".join(_parenthesized(arg) for arg in self.args)
+        if name in _PREFIX:
+            return f"{_PREFIX[name]}{_parenthesized(self.args[0])}"
+        if name == "cast" and self.target is not None:
             return f"{_parenthesized(self.args[0])}.cast({self.target.value!r})"
-        return f"{plugins.name_of(self.op)}({', '.join(map(repr, self.args))})"
+        if name in ("", "cast"):
+            return _HOLE.sub(lambda hole: _parenthesized(self.args[int(hole[1]) - 1]), template).strip()
+        return f"{plugins.name_of(name).removesuffix('()')}({', '.join(map(repr, self.args))})"
 
 
 class InList(Expr):
@@ -479,7 +492,7 @@ class Ordering:
     def __init__(self, term: Expr, is_descending: bool, are_nulls_first: bool | None = None) -> None:
         self.term = term
         self.is_descending = is_descending
-        self.are_nulls_first = not is_descending if are_nulls_first is None else are_nulls_first
+        self.are_nulls_first = is_descending if are_nulls_first is None else are_nulls_first
 
     def nulls_first(self) -> Ordering:
         """Sort NULL before all values."""
@@ -492,12 +505,12 @@ class Ordering:
     def sort_keys(self, term: Expr) -> list[tuple[Expr, bool]]:
         """Return the (key, is descending) pairs that order `term` this way when NULL sorts lowest."""
         key = (term, self.is_descending)
-        is_default = self.are_nulls_first != self.is_descending
-        return [key] if is_default else [(term.is_null(), self.is_descending), key]
+        is_lowest = self.are_nulls_first != self.is_descending
+        return [key] if is_lowest else [(term.is_null(), self.is_descending), key]
 
     def __repr__(self) -> str:
         text = f"{_parenthesized(self.term)}.{'desc' if self.is_descending else 'asc'}()"
-        if self.are_nulls_first == self.is_descending:
+        if self.are_nulls_first != self.is_descending:
             text += ".nulls_first()" if self.are_nulls_first else ".nulls_last()"
         return text
 
@@ -519,12 +532,14 @@ _INFIX = {
     "%": "%",
 }
 _PREFIX = {"not": "~", "neg": "-"}
-_SYMBOLIC = {*_INFIX, *_PREFIX}
+_SYMBOLIC = {*_INFIX, *_PREFIX, ""}
+_HOLE = re.compile(r"(?<![^ (])\$(\d+)(?![^ ),])(?=(?:[^']*'[^']*')*[^']*$)")
+"""A hole of an `sql_call` outside its strings."""
 
 
 def _parenthesized(expression: Expr) -> str:
     text = repr(expression)
-    return f"({text})" if isinstance(expression, Call) and expression.op in _SYMBOLIC else text
+    return f"({text})" if isinstance(expression, Call) and sql_parts(expression.op)[0] in _SYMBOLIC else text
 
 
 def with_children(expression: Expr, convert: Callable[[Expr], Expr]) -> Expr:
@@ -631,6 +646,45 @@ def param(key: int | str) -> Placeholder:
 def call(op: str, *args: Operand) -> Expr:
     """Apply an operator or function, by name, to expressions and scalars."""
     return Call(op, tuple(map(lit, args)))
+
+
+def sql_call(name: str, template: str, *args: Operand) -> Expr:
+    """Return a call that means what its SQL does, in which ``$1``, ``$2`` and so on are the operands.
+
+    `name` is what `repr` shows, and the engine's operator where that agrees; see `binder.sql_calls`.
+    """
+    return call(f"{SQL}{name}:{template}", *args)
+
+
+def sql_parts(op: str) -> tuple[str, str]:
+    """Return the name and the SQL of an `sql_call`. Any other operator has only its name."""
+    if not op.startswith(SQL):
+        return op, ""
+    name, _, template = op.removeprefix(SQL).partition(":")
+    return name, template
+
+
+def sql_function(name: str, *args: Operand) -> Expr:
+    """Return a call of one of SQL's functions."""
+    operands = list(map(lit, args))
+    holes = [f"${number}" for number in range(1, len(args) + 1)]
+    match name, operands:
+        case "round" | "trunc", [_, Literal(value=int(digits))] if type(digits) is int:
+            holes[1] = str(digits)  # They decide the type of the result.
+    return sql_call(name, f"{name}({', '.join(holes)})", *operands)
+
+
+def like_call(op: str, string: Operand, pattern: Operand, escape: Operand = None) -> Expr:
+    """Return ``like`` or ``ilike`` with SQL's default escape character, which the engine's lack."""
+    pattern = lit(pattern)
+    if escape is None and not isinstance(pattern, Literal):
+        return sql_call(op, f"$1 {op} $2", string, pattern)
+    if escape is None:
+        assert isinstance(pattern, Literal)
+        escape = "\\" if isinstance(pattern.value, str) and "\\" in pattern.value else ""
+    escape = lit(escape)
+    has_none = isinstance(escape, Literal) and escape.value == ""
+    return call(op, string, pattern) if has_none else call(op, string, pattern, escape)
 
 
 def connect(op: str, *args: Operand) -> Expr:

@@ -8,16 +8,34 @@ string is a constant; use ``col("name")`` for a column. Functions of SQL that ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial, reduce
+from functools import partial
 
 from crescando.engine.functions import NAMES, plugins
+from crescando.engine.functions.registry import FAMILY_OF
 from crescando.errors import PredicateError
-from crescando.expressions.expression import Call, Expr, Operand, call, connect, lit
+from crescando.expressions.expression import (
+    Call,
+    Expr,
+    Operand,
+    call,
+    connect,
+    like_call,
+    lit,
+    sql_call,
+    sql_function,
+)
+
+NUMBER_FAMILIES = ("numbers", "mathematics")
+"""The families of the engine's functions whose results have other types in SQL."""
 
 
 def __getattr__(name: str) -> Callable[..., Expr]:
     if not name.startswith("__") and name in NAMES:
-        return partial(call, NAMES[name].operator)
+        function = NAMES[name]
+        is_numeric = function.parameters and FAMILY_OF[function.operator] in NUMBER_FAMILIES
+        return (
+            partial(sql_function, name) if is_numeric and name != "abs" else partial(call, function.operator)
+        )
     if name.startswith("_") or not plugins.named(name):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return partial(call, plugins.PREFIX + name)
@@ -37,7 +55,7 @@ def nullif(value: Operand, other: Operand) -> Expr:
 
 def div(value: Operand, other: Operand) -> Expr:
     """Divide like SQL's ``/``: integer division truncates toward zero."""
-    return call("div", value, other)
+    return sql_call("div", "$1 / $2", value, other)
 
 
 def date_add(date: Operand, days: Operand) -> Expr:
@@ -51,20 +69,21 @@ def date_diff(date: Operand, other: Operand) -> Expr:
 
 
 def concat(*strings: Operand) -> Expr:
-    """Concatenate strings like SQL's ``||``: the result is NULL if any argument is."""
+    """Concatenate strings like SQL's ``concat``, which skips NULL arguments."""
     if not strings:
         raise PredicateError("concat() takes at least one string")
-    return reduce(lambda left, right: call("concat", left, right), map(lit, strings))
+    holes = ", ".join(f"${number}" for number in range(1, len(strings) + 1))
+    return sql_call("concat()", f"concat({holes})", *strings)
 
 
 def like(string: Operand, pattern: Operand, escape: Operand = None) -> Expr:
-    """Match a pattern; `escape` makes the character after it literal."""
-    return call("like", string, pattern) if escape is None else call("like", string, pattern, escape)
+    """Match a pattern; `escape`, by default a backslash, makes the character after it literal."""
+    return like_call("like", string, pattern, escape)
 
 
 def ilike(string: Operand, pattern: Operand, escape: Operand = None) -> Expr:
     """Match a pattern as `like` does, ignoring case."""
-    return call("ilike", string, pattern) if escape is None else call("ilike", string, pattern, escape)
+    return like_call("ilike", string, pattern, escape)
 
 
 def trim(string: Operand, characters: Operand = " ") -> Expr:
@@ -147,39 +166,39 @@ def contains(string: Operand, substring: Operand) -> Expr:
     return call("contains", string, substring)
 
 
-def round(number: Operand, digits: Operand = 0) -> Expr:
-    """Round to `digits` decimal places, ties away from zero."""
-    return call("round", number, digits)
+def round(number: Operand, digits: Operand = None) -> Expr:
+    """Round to `digits` decimal places. Ties go away from zero, but to even for a float without `digits`."""
+    return sql_function("round", number, *(() if digits is None else (digits,)))
 
 
-def trunc(number: Operand, digits: Operand = 0) -> Expr:
+def trunc(number: Operand, digits: Operand = None) -> Expr:
     """Round toward zero to `digits` decimal places."""
-    return call("trunc", number, digits)
+    return sql_function("trunc", number, *(() if digits is None else (digits,)))
 
 
 def floor(number: Operand) -> Expr:
     """Return the largest whole number not above `number`."""
-    return call("floor", number)
+    return sql_function("floor", number)
 
 
 def ceil(number: Operand) -> Expr:
     """Return the smallest whole number not below `number`."""
-    return call("ceil", number)
+    return sql_function("ceil", number)
 
 
 def sign(number: Operand) -> Expr:
     """Return -1, 0 or 1."""
-    return call("sign", number)
+    return sql_function("sign", number)
 
 
 def sqrt(number: Operand) -> Expr:
-    """Return the square root as a float64."""
-    return call("sqrt", number)
+    """Return the square root: a decimal of a decimal, and otherwise a float64."""
+    return sql_function("sqrt", number)
 
 
 def power(base: Operand, exponent: Operand) -> Expr:
-    """Raise `base` to `exponent`; the result is a float64."""
-    return call("power", base, exponent)
+    """Raise `base` to `exponent`: a decimal for decimals, and otherwise a float64."""
+    return sql_function("power", base, exponent)
 
 
 def greatest(value: Operand, *others: Operand) -> Expr:

@@ -1,4 +1,4 @@
-"""Parses the expression strings of the table API: predicates, SET lists and output columns.
+"""Parses expressions in the store's grammar, as the catalog stores them. `strings` adds SQL's meaning.
 
 They use the tokenizer, parser and translator of SQL statements, with these differences:
 
@@ -16,10 +16,7 @@ from itertools import pairwise
 
 from crescando.errors import PredicateError, SqlError
 from crescando.expressions.expression import (
-    ColumnName,
     Expr,
-    Identifier,
-    resolve,
 )
 from crescando.expressions.parameters import bindings, placeholders, with_values
 from crescando.expressions.translate import Translator
@@ -27,7 +24,7 @@ from crescando.sql.dialects import EXPRESSION
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import NUMBER, QUOTED, STRING
 from crescando.sql.parser import Parser
-from crescando.sql.tokens import Token, unquoted
+from crescando.sql.tokens import Token
 from crescando.sql.tree import Parsed
 
 LENGTH_MAX = 64 * 1024
@@ -53,24 +50,30 @@ _FIND_STATEMENT_ONLY = re.compile(
 )
 
 
+def check_string(text: str) -> None:
+    """Raise `PredicateError` if an expression is too long, or has syntax that only statements allow."""
+    if not isinstance(text, str):
+        raise PredicateError(f"a predicate must be a str or an expression, not {text!r}")
+    if len(text) > LENGTH_MAX:
+        raise PredicateError(
+            f"the expression has {len(text)} characters, above the limit of {LENGTH_MAX}; "
+            "pass long lists as one bound parameter",
+            text,
+            LENGTH_MAX,
+            sqlstate="54001",
+        )
+    if found := _FIND_STATEMENT_ONLY.match(text):
+        raise PredicateError(f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start(1))
+
+
 class ExpressionLexer(Scanner):
     """Tokenizes an expression string. A list of literals after IN becomes one token."""
 
+    parser_class = Parser
+    translator_class = Translator
+
     def __init__(self, text: str, first_positional: int = 0) -> None:
-        if not isinstance(text, str):
-            raise PredicateError(f"a predicate must be a str or an expression, not {text!r}")
-        if len(text) > LENGTH_MAX:
-            raise PredicateError(
-                f"the expression has {len(text)} characters, above the limit of {LENGTH_MAX}; "
-                "pass long lists as one bound parameter",
-                text,
-                LENGTH_MAX,
-                sqlstate="54001",
-            )
-        if found := _FIND_STATEMENT_ONLY.match(text):
-            raise PredicateError(
-                f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start(1)
-            )
+        check_string(text)
         try:
             super().__init__(text, EXPRESSION, first_positional=first_positional)
         except SqlError as error:
@@ -96,8 +99,6 @@ class ExpressionLexer(Scanner):
 
     def _read_constants(self, previous: Token, depth: int) -> int:
         start = previous.end
-        if previous.text == "," and not depth:
-            self._style = ""  # Each item of a SET list chooses its own parameter style.
         if not previous.is_word("in") or not (found := _LIST.match(self.text, start)):
             return start
         items = _CONSTANT.finditer(self.text, start, found.end())
@@ -107,11 +108,12 @@ class ExpressionLexer(Scanner):
     def parse(self, tokens: list[Token]) -> Expr:
         """Return the expression that some of `tokens` form."""
         try:
-            parser = Parser(self.text, [*tokens, Token("end", "", len(self.text))], EXPRESSION, self.values)
+            end = Token("end", "", len(self.text))
+            parser = self.parser_class(self.text, [*tokens, end], EXPRESSION, self.values)
             tree = parser.expression().linked()
             if parser.peek().kind != "end":
                 raise parser.error()
-            return Translator(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
+            return self.translator_class(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
         except SqlError as error:
             message = error.message.replace("end of the statement", "end of the expression")
             if any(one.text == "(" and two.is_word("select") for one, two in pairwise(tokens)):
@@ -143,45 +145,7 @@ def parse_expression(text: str, params: Sequence[object] | Mapping[str, object] 
     return substitute(expression, params)
 
 
-def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, Expr], ...]:
-    """Parse a SET list, such as ``status = ?, delay = delay + 5``; targets are resolved in `names`."""
-    assignments: list[tuple[str, Expr]] = []
-    lexer = ExpressionLexer(text)
-    for tokens in _split(lexer.tokens, text):
-        if len(tokens) < 3 or tokens[0].kind not in ("word", "quoted") or tokens[1].text != "=":
-            raise PredicateError("SET must be a list of column = expression", text, tokens[0].start)
-        target = (Identifier if tokens[0].kind == "word" else ColumnName)(unquoted(tokens[0]))
-        assignments.append((resolve(target, names), lexer.parse(tokens[2:])))
-    return tuple(assignments)
-
-
-@lru_cache(maxsize=4096)
-def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
-    """Parse an output column, such as ``upper(origin) AS o``. Without an alias, its name is `text`."""
-    lexer = ExpressionLexer(text, first_positional)
-    tokens = lexer.tokens
-    if len(tokens) > 2 and tokens[-2].is_word("as") and tokens[-1].kind in ("word", "quoted"):
-        return unquoted(tokens[-1]), lexer.parse(tokens[:-2])
-    return text, lexer.parse(tokens)
-
-
 def substitute(expression: Expr, params: Sequence[object] | Mapping[str, object]) -> Expr:
     """Replace placeholders with literals; raise `PredicateError` if values are missing or left over."""
     values = bindings(placeholders([expression]), params)
     return with_values(expression, values) if values else expression
-
-
-def _split(tokens: Sequence[Token], text: str) -> list[list[Token]]:
-    """Split tokens at the commas outside parentheses."""
-    items: list[list[Token]] = [[]]
-    depth = 0
-    for token in tokens:
-        depth += (token.text == "(") - (token.text == ")")
-        if token.text == "," and depth == 0:
-            items.append([])
-        else:
-            items[-1].append(token)
-    for item in items:
-        if not item:
-            raise PredicateError("the list has an extra comma", text, tokens[-1].start)
-    return items

@@ -567,6 +567,7 @@ class Session:
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
         from crescando.client.alteration.definitions import prepared_schema
+        from crescando.client.alteration.new_definitions import new_schema
         from crescando.client.data.inference import schema_from
         from crescando.client.table import Table
 
@@ -584,7 +585,7 @@ class Session:
             )
         if not isinstance(constraints, Iterable) or isinstance(constraints, str):
             raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
-        schema = msgspec.structs.replace(schema, constraints=(*schema.constraints, *constraints))
+        schema = new_schema(schema, tuple(constraints))
         schema = _with_stored_names(schema, self._dispatcher.backend.catalog())
         future = self._dispatcher.backend.create_table(with_fingerprint(prepared_schema(schema)))
         return ControlHandle(

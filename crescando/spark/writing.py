@@ -137,7 +137,7 @@ def replaced_rows(
         assert isinstance(session, ClassicSession)
         parts.append(resolve_condition(condition, table, session))
     predicate = reduce(conjunction, parts)
-    bind_replace_where(table, predicate.sql, (), options.write, options.rule)
+    bind_replace_where(table, predicate.for_load(), (), options.write, options.rule)
     return predicate
 
 

@@ -203,7 +203,11 @@ def _compare_reads(table: Table, reference: sqlite3.Connection) -> None:
     groups = table.aggregate(group_by="carrier", n=agg.count(), delay=agg.sum("dep_delay"))
     _compare(sql, Counter(groups.rows()), Counter(reference.execute(sql)))
     sql = "SELECT * FROM flights ORDER BY dep_delay DESC, id LIMIT 10"
-    _compare(sql, table.select(order_by="dep_delay desc, id", limit=10).rows(), list(reference.execute(sql)))
+    _compare(
+        sql,
+        table.select(order_by="dep_delay desc nulls last, id", limit=10).rows(),
+        list(reference.execute(sql)),
+    )
 
 
 def _compare(sql: str, found: object, expected: object) -> None:

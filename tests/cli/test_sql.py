@@ -204,11 +204,11 @@ def test_schema_recreates_types_sequences_and_views_in_any_schema(cli):
     assert [json.loads(cli("sql", "--json", each, probe)[1]) for each in (OBJECTS, script)] == [expected] * 2
 
 
-def test_schema_translates_the_definitions_of_the_table_api(cli):
+def test_schema_translates_definitions_in_the_grammar_of_the_store(cli):
     column = crescando.ColumnDef("S", crescando.DataType.STRING, declared="varchar(2)", default="'abc'")
     check = crescando.Check("""concat("S", 'x') <> 'x'""")
     with crescando.open("old") as store:
-        store.create_table(crescando.TableSchema("T", (column,), "", constraints=(check,)))
+        store.create_table(crescando.TableSchema("T", (column,), "", constraints=(check,)).with_ids(1))
     script = cli("sql", "--db", "old", ".schema t")[1]
     assert "text /* character varying(2), not enforced */" in script
     inserts = "INSERT INTO t VALUES (DEFAULT), (NULL)", "INSERT INTO t VALUES ('')"

@@ -53,7 +53,7 @@ def test_groups_are_merged_over_all_storages(flights: Table) -> None:
 
     assert answer.names == ("origin", "n", "known", "total", "kinds", "latest")
     expected = []
-    for origin in ("LGA", "JFK", "EWR", "", None):
+    for origin in (None, "LGA", "JFK", "EWR", ""):
         delays = [row["delay"] for row in of_origin(origin) if row["delay"] is not None]
         n = len(of_origin(origin))
         expected.append((origin, n, len(delays), sum(delays), len(set(delays)), max(delays)))
@@ -99,14 +99,14 @@ def test_distinct_rows(flights: Table) -> None:
     assert set(answer.rows()) == {(row["origin"], row["delay"]) for row in ROWS}
     assert len(answer) == len(set(answer.rows()))
     ordered = flights.select(["delay", "origin"], distinct=True, order_by=["delay desc", "origin"], limit=3)
-    assert ordered.rows() == [(60, None), (60, ""), (60, "EWR")]
+    assert ordered.rows() == [(None, ""), (None, "EWR"), (None, "JFK")]
     assert len(flights.select(distinct=True)) == 500
 
 
 def test_first_rows_of_all_storages(flights: Table) -> None:
     def rank(row: dict[str, Any]) -> tuple[Any, ...]:
         delay = row["delay"]
-        return (delay is None, -(delay or 0), row["id"])
+        return (delay is not None, -(delay or 0), row["id"])
 
     expected = [row["id"] for row in sorted(ROWS, key=rank)]
     for offset, limit in ((0, 10), (3, 7), (495, 10), (600, 3), (0, 0), (2, 1 << 70)):

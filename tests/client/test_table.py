@@ -109,11 +109,11 @@ def test_output_columns_may_be_names_text_and_expressions(flights: Table) -> Non
 
 
 def test_order_and_limit(flights: Table) -> None:
-    assert flights.select(["id"], order_by="delay").column("id") == [2, 3, 1]
-    assert flights.select(["id"], order_by="delay desc").column("id") == [1, 3, 2]
+    assert flights.select(["id"], order_by="delay").column("id") == [3, 1, 2]
+    assert flights.select(["id"], order_by="delay desc").column("id") == [2, 1, 3]
     assert flights.select(["id"], order_by=col("fare").desc()).column("id") == [3, 2, 1]
-    assert flights.select(["id"], order_by=["cancelled", col("id").desc()], limit=2).column("id") == [2, 1]
-    assert flights.select(["origin AS o"], order_by="o").column("o") == [None, "JFK", "LGA"]
+    assert flights.select(["id"], order_by=["cancelled", col("id").desc()], limit=2).column("id") == [1, 3]
+    assert flights.select(["origin AS o"], order_by="o").column("o") == ["JFK", "LGA", None]
     assert len(flights.select(limit=0)) == 0
     with pytest.raises(PredicateError, match="limit"):
         flights.select(limit=-1)

@@ -92,7 +92,7 @@ def test_null_assigned_to_a_column_that_takes_none(table: Table) -> None:
 
 @pytest.mark.parametrize(
     ("text", "position"),
-    [("v = = 3", 4), ("v = 3 AND", 9), ("(v = 3", 6), ("v = 3)", 5), ("v ~ 3", 2), ("label = 'open", 8)],
+    [("v = = 3", 4), ("v = 3 AND", 9), ("(v = 3", 6), ("v = 3)", 5), ("v ~", 2), ("label = 'open", 8)],
 )
 def test_malformed_predicate_says_where(table: Table, text: str, position: int) -> None:
     with pytest.raises(errors.PredicateError) as caught:

@@ -37,7 +37,7 @@ a, b = col("a"), col("b")
         (a.extract("dow"), "extract_dow(col('a'))"),
         (a.alias("x"), "col('a').alias('x')"),
         (f.when(a > 1, "x").when(a > 0, "y").end(), "case(col('a') > 1, 'x', col('a') > 0, 'y', None)"),
-        (f.concat("x", a, "y"), "concat(concat('x', col('a')), 'y')"),
+        (f.concat("x", a, "y"), "concat('x', col('a'), 'y')"),
         (f.all_of([]), "True"),
         (f.any_of([a == 1]), "col('a') == 1"),
         (param("k") == a, "param('k') == col('a')"),

@@ -169,12 +169,7 @@ def test_random_predicates_select_what_sqlite_selects(seed: int) -> None:
     assert n_matching > 0.4 * PREDICATES_PER_SEED
 
 
-def test_what_dialects_read_differently_is_refused() -> None:
+def test_chained_comparisons_are_refused() -> None:
     _, table = _tables(random.Random(0))
-    for text in (
-        "a < b < 1",
-        "a = b IN (1)",
-        "a BETWEEN 1 AND 2 = TRUE",
-    ):
-        with pytest.raises(PredicateError, match="parentheses"):
-            table.select(["id"], text)
+    with pytest.raises(PredicateError, match="parentheses"):
+        table.select(["id"], "a < b < 1")

@@ -170,20 +170,23 @@ def test_decimal_assignment(load, value, params, stored):
     assert table.select("price").rows() == [(Decimal(stored),)]
 
 
-def test_assignment_never_rounds_implicitly(load):
+def test_assignment_rounds_an_expression_but_no_constant(load):
     table = load({"id": [1], "price": [Decimal("9.99")]})
-    table.update(None, "price = round(price * 1.1, 2)").result()
-    for value in ("round(price * 1.1, 3)", "price * 1.1", "1e-3"):
-        with pytest.raises(TypeMismatchError, match="round"):
-            table.update(None, f"price = {value}")
+    for value, stored in [("round(price * 1.1, 3)", "10.99"), ("price * 1.1", "12.09")]:
+        table.update(None, f"price = {value}").result()
+        assert table.select("price").rows() == [(Decimal(stored),)]
+    with pytest.raises(TypeMismatchError, match="round"):
+        table.update(None, "price = 1e-3")
 
 
 @pytest.mark.parametrize(
     ("order_by", "ids"),
     [
-        ("2", [3, 2, 1]),
-        (2, [3, 2, 1]),
-        ("2 DESC, 1", [1, 2, 3]),
+        ("2", [2, 1, 3]),
+        (2, [2, 1, 3]),
+        ("2 DESC, 1", [3, 1, 2]),
+        ("2 DESC NULLS LAST", [1, 2, 3]),
+        (col("m").desc(), [3, 1, 2]),
         ("M nulls last", [2, 1, 3]),
         ("2 desc NULLS FIRST", [3, 1, 2]),
         ("m ASC NULLS FIRST", [3, 2, 1]),

@@ -14,11 +14,10 @@ from crescando.expressions import functions as f
 from crescando.expressions.expression import Expr, col, lit, param
 from crescando.expressions.parser import (
     LENGTH_MAX,
-    parse_assignments,
     parse_expression,
-    parse_output,
     parse_where,
 )
+from crescando.expressions.strings import parse_assignments, parse_output
 from crescando.sql.dialects import EXPRESSION
 
 a, b, c = col("a"), col("b"), col("c")
@@ -52,7 +51,7 @@ a, b, c = col("a"), col("b"), col("c")
         ("a / b = 1", f.div(a, b) == 1),
         ("a % 2 = 1", a % 2 == 1),
         ("-a < 1.5e3", -a < 1500.0),
-        ("a || 'x' || b = 'y'", f.concat(a, "x", b) == "y"),
+        ("a || 'x' || b = 'y'", a.concat("x").concat(b) == "y"),
         ("a = 'it''s'", a == "it's"),
         ("a = ''", a == ""),
         ("a = 'x\ny'", a == "x\ny"),

@@ -9,7 +9,7 @@ import pytest
 import crescando
 from crescando import col, lit
 from crescando.errors import TypeMismatchError
-from crescando.expressions.parser import parse_output
+from crescando.expressions.strings import parse_output
 from tests.scale import quick_cover
 from tests.sql.paths import BOTH_PATHS, in_duckdb
 from tests.stored_sql import stored_sql

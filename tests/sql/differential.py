@@ -55,6 +55,21 @@ class Direct:
             _fill(self.store.sql, "t", self._tables["t"])
 
 
+class TableApi:
+    """The reads of `generator.table_read`, on `Direct`'s tables."""
+
+    name = "table API"
+
+    def __init__(self, store):
+        self.store = store
+
+    def load(self, tables):
+        pass
+
+    def run(self, statement):
+        return self.store.table("t").select(**statement.arguments).rows()
+
+
 class Duck:
     """Queries and the previews of writes, forced into DuckDB, on `Direct`'s tables."""
 
@@ -192,7 +207,7 @@ class Report:
     differences: list = field(default_factory=list)
 
 
-def compare(paths, servers, seeds, log=lambda line: None):
+def compare(paths, servers, seeds, log=lambda line: None, generate=generator.statement):
     """Run one statement per seed. All targets must return the values and types of the first path."""
     report, loaded = Report(), None
     for seed in seeds:
@@ -202,7 +217,7 @@ def compare(paths, servers, seeds, log=lambda line: None):
             tables = {name: generator.random_rows(rng, n) for name, n in generator.TABLES.items()}
             for target in (*paths, *servers):
                 target.load(tables)
-        statement = generator.statement(seed)
+        statement = generate(seed)
         first = _outcome(paths[0], statement)
         report.counts.update(statements=1, writes=bool(statement.preview), with_rows=int(first != []))
         for target in (*paths[1:], *(servers if statement.is_exact else ())):

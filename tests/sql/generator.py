@@ -50,6 +50,8 @@ class Statement:
     """Whether the result is independent of the order in which floats are summed."""
     preview: str = ""
     """For a write, which always changes `t`, the query that returns what its RETURNING must."""
+    arguments: dict | None = None
+    """Those of the equivalent `Table.select`."""
 
 
 def random_rows(rng, n_rows):
@@ -67,6 +69,17 @@ def random_rows(rng, n_rows):
 
 def statement(seed):
     return _Generator(random.Random(seed)).statement()
+
+
+def table_read(seed):
+    """Return a query of `t` that `Table.select` can express."""
+    generator = _Generator(random.Random(seed))
+    value, where = generator.value(["t"], 2), generator.predicate(["t"], 2)
+    key = f"{generator.exact(['t'], 1)} {generator.one('ASC', 'DESC', 'NULLS FIRST', 'DESC NULLS LAST')}"
+    parts = f"t.id, {value} AS v", where, f"{key}, t.id"
+    columns, where, order_by = (each.replace("t.", "") for each in parts)
+    sql = f"SELECT {columns} FROM t WHERE {where} ORDER BY {order_by} LIMIT 4"
+    return Statement(sql, True, "", {"columns": columns, "where": where, "order_by": order_by, "limit": 4})
 
 
 def _update(names, assigned, values, source, where):

@@ -32,6 +32,16 @@ def test_generated_statements_agree_with_postgresql(paths, postgres):
     assert report.counts["with_rows"] > 0.6 * n
 
 
+def test_the_table_api_agrees_with_postgresql(paths, postgres):
+    n, direct = scaled(100, 3000), paths[0]
+    targets = [direct, differential.TableApi(direct.store)]
+    report = differential.compare(targets, [postgres], range(n), generate=generator.table_read)
+
+    assert not report.differences, "\n".join(report.differences)
+    assert report.counts["table API"] == report.counts["postgresql"] == n
+    assert report.counts["with_rows"] > 0.6 * n
+
+
 def finds_difference(paths, servers, *fragments):
     """Run statements that contain all `fragments`, and that no other test has put in a plan cache."""
     seeds = (n for n in range(50_000, 55_000) if all(x in generator.statement(n).sql for x in fragments))

@@ -99,7 +99,8 @@ def test_only_expression_strings_tolerate_omissions(lenient, meant):
 
 
 def test_only_statements_group_by_position(store):
-    assert store.table("t").aggregate(group_by="1", n=crescando.agg.count()).rows() == [(1, 3)]
+    with pytest.raises(crescando.errors.PredicateError, match="position"):
+        store.table("t").aggregate(group_by="1", n=crescando.agg.count())
     assert store.sql("SELECT b, count(*) FROM t GROUP BY 1 ORDER BY 1").rows() == [(1, 2), (2, 1)]
 
 

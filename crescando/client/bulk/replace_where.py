@@ -33,7 +33,7 @@ _SHOWN_MAX = 200
 
 
 class TranslatedPredicate(str):
-    """The store's SQL for a predicate that was written for another system, such as Spark.
+    """A predicate in the store's grammar that was written for another system, such as Spark.
 
     Attributes
     ----------
@@ -138,10 +138,12 @@ def bind_replace_where(
 
 
 def _bind_translated(table: TableSchema, where: TranslatedPredicate, write: str, rule: str) -> ReplaceWhere:
-    bound = bind_replace_where(table, str(where), (), write, rule)
+    from crescando.expressions.parser import parse_expression
+
+    bound = bind_replace_where(table, parse_expression(str(where)), (), write, rule)
     assert bound is not None
     if where.identity is None:
-        original = bind_replace_where(table, where.written, (), write, rule)
+        original = bind_replace_where(table, parse_expression(where.written), (), write, rule)
         assert original is not None
         digest = original.digest
     else:

@@ -121,7 +121,7 @@ register(
     Function(
         "round", "x[, n]",
         "Rounds to `n` decimal places (default 0, may be negative), ties away from zero. "
-        "A float rounds by its binary value: the float 2.675 gives 2.67.",
+        "A float rounds by its binary value, so 2.675 gives 2.67, and its ties go to even without `n`.",
         _WITH_PLACES, _round, is_generic=True, typing=_rounded_type,
         vector=_rounding(decimals.round_half_away, arithmetic.round_half_away),
     ),
@@ -132,7 +132,7 @@ register(
         vector=_rounding(decimals.truncate, arithmetic.truncate),
     ),
     Function(
-        "sign", "x", "-1, 0 or 1; a float64 only for a float.",
+        "sign", "x", "-1, 0 or 1.",
         takes(FLOAT, returns=FLOAT) + takes(INTEGER, returns=DataType.INT64),
         lambda _, x: x if is_nan(x) else type(x)((x > 0) - (x < 0)), is_generic=True, constant_types=(),
         typing=lambda op, types: DataType.INT64 if unary_number(op, types).is_exact else FLOAT,

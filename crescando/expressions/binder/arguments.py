@@ -23,11 +23,13 @@ from crescando.expressions.expression import (
     ColumnName,
     Expr,
     Identifier,
+    Literal,
     Operand,
     Ordering,
     lit,
     resolve,
 )
+from crescando.expressions.lists import split_list
 from crescando.expressions.parameters import placeholders
 from crescando.schema import TableSchema
 from crescando.sql.constant import INT64_MAX
@@ -51,7 +53,6 @@ OrderBy = Sequence[ExpressionLike | Ordering | int] | ExpressionLike | Ordering 
 
 Names = Sequence[str]
 
-_DELIMITERS = re.compile(r"""'[^']*'|"[^"]*"|[(),]""")
 _QUOTED = re.compile(r"""("[^"]*"|'[^']*')""")
 _DIRECTION = re.compile(r"(?<=\S)(?:\s++(asc|desc))?(?:\s++nulls\s++(first|last))?\Z", re.IGNORECASE)
 
@@ -71,9 +72,10 @@ def expr(text: str, params: Params = ()) -> Expr:
     PredicateError
         If the syntax is invalid or the values do not match the parameters.
     """
-    from crescando.expressions.parser import parse_expression
+    from crescando.expressions.parser import substitute
+    from crescando.expressions.strings import parse_string
 
-    return parse_expression(text, params)
+    return substitute(parse_string(text), params)
 
 
 def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names = ()) -> Expr:
@@ -86,10 +88,10 @@ def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names
         return ColumnName(value)
     if value.isidentifier():
         return Identifier(value)
-    from crescando.expressions.parser import parse_where
+    from crescando.expressions.strings import parse_string
 
     try:
-        return parse_where(value, first_positional)
+        return parse_string(value, first_positional)
     except PredicateError as error:
         raise _with_quoting_hint(error, names) from None
 
@@ -112,8 +114,14 @@ def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Te
 def aggregate_template(
     where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None, names: Names = ()
 ) -> Template:
-    """Return an aggregate query's template. ``group_by="1"`` is a constant, not an output position."""
+    """Return an aggregate query's template."""
     keys = _outputs(group_by, names)
+    for name, term in keys:
+        if isinstance(term, Literal) and type(term.value) is int and name.strip(" ()+").isdigit():
+            raise PredicateError(
+                f"group_by takes no output positions such as {name}; name a column or an expression",
+                sqlstate="42P10",
+            )
     if not aggregates and not keys:
         raise PredicateError("name at least one aggregate, such as n=agg.count()")
     for name, aggregate in aggregates.items():
@@ -130,7 +138,7 @@ def update_template(
 ) -> Template:
     """Return the template of an UPDATE."""
     if isinstance(assignments, str):
-        from crescando.expressions.parser import parse_assignments
+        from crescando.expressions.strings import parse_assignments
 
         try:
             listed = parse_assignments(assignments, names)
@@ -245,11 +253,22 @@ def with_sort_keys(
         # A name that stands for an output column means that column, as in SQL.
         if isinstance(term, ColumnName):
             term = terms.get(term.name, term)
-        for key, is_descending in ordering.sort_keys(Binder(schema, {}).comparison_key(term)):
+        keys = ordering.sort_keys(Binder(schema, {}).comparison_key(term))
+        # A single key sorts faster, and can follow an index.
+        for key, is_descending in keys[-1:] if _is_required(term, schema) else keys:
             add(f"order by {len(order)}", key, is_descending)
     for name in schema.unique_key:
         add(f"key {name}", ColumnName(name), False)
     return replace(template, outputs=tuple(outputs)), tuple(order)
+
+
+def _is_required(term: Expr, schema: TableSchema) -> bool:
+    if (
+        not isinstance(term, ColumnName)
+        or (name := resolve(term, schema.column_names)) not in schema.column_names
+    ):
+        return False
+    return not schema.column(name).nullable
 
 
 def limit_of(limit: int | None, offset: int) -> Expr | None:
@@ -292,15 +311,8 @@ def _items(argument: Any, names: Names) -> Iterator[Any]:
         if not isinstance(item, str) or "," not in item or item in names:
             yield item
             continue
-        depth = start = 0
-        for found in _DELIMITERS.finditer(item):
-            depth += (found[0] == "(") - (found[0] == ")")
-            if found[0] == "," and depth == 0:
-                if not item[start : found.start()].strip() or not item[found.end() :].strip():
-                    raise PredicateError("the list has an extra comma", item, found.start())
-                yield item[start : found.start()].strip()
-                start = found.end()
-        yield item[start:].strip() if start else item
+        parts = [part for _, part in split_list(item)]
+        yield from map(str.strip, parts) if parts[1:] else parts
 
 
 def _outputs(columns: Columns, names: Names) -> tuple[tuple[str, Expr], ...]:
@@ -341,7 +353,7 @@ def _ordering(item: ExpressionLike | Ordering | int, outputs: Names, names: Name
 
 def _output(column: ExpressionLike, first_positional: int, names: Names) -> tuple[str, Expr]:
     if isinstance(column, str) and not column.isidentifier():
-        from crescando.expressions.parser import parse_output
+        from crescando.expressions.strings import parse_output
 
         try:
             name, term = parse_output(column, first_positional)

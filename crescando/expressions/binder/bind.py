@@ -15,10 +15,12 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from copy import copy
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial, reduce
-from typing import Any
+from types import NoneType
+from typing import Any, TypeGuard
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -49,12 +51,22 @@ from crescando.expressions.binder.intervals import (
     interval_of,
 )
 from crescando.expressions.binder.spelled import all_spellings, only_spelling, returns_form
+from crescando.expressions.binder.sql_calls import (
+    ESCAPING,
+    Converted,
+    Lowered,
+    TypedOperand,
+    guarded_pattern,
+    has_backslash,
+    lowered,
+)
 from crescando.expressions.binder.time_ranges import as_range
 from crescando.expressions.draws import DRAWS, new_seed
 from crescando.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.expressions.expression import (
     CLOCKS,
     INTERVAL,
+    SQL,
     Aliased,
     Call,
     ColumnName,
@@ -81,6 +93,7 @@ from crescando.expressions.parameters import (
     fit_column,
     list_values,
     literal_type,
+    placeholders,
     type_constant,
     type_list,
 )
@@ -96,6 +109,7 @@ from crescando.sql.constant import (
     AssumedUtc,
     Constant,
     Numeral,
+    UuidString,
     adapt,
     conversion_hint,
     describe,
@@ -109,6 +123,9 @@ _LEAVES = ColumnName, Literal, Placeholder
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _SMALLINT_ARRAYS = {DataType("int8[]"), DataType("int16[]")}
 """They are one type in PostgreSQL's dialect."""
+
+_ADAPTING = frozenset({NoneType, Unbound, str, UuidString, int, Decimal, Numeral})
+"""The constants whose type in SQL depends on their use or on their value."""
 
 _ARITHMETIC = frozenset({"+", "-", "*", "div", "truediv", "floordiv", "%", "neg", "abs", "floor", "ceil"})
 _CHOICES = frozenset({"coalesce", "greatest", "least"})
@@ -152,6 +169,8 @@ class Binder:
         self._row_key = row_key
         self._filters: list[Expr] = []
         self._draws: list[tuple[Call, Term]] = []
+        self._lowered: dict[int, tuple[Call, Lowered]] = {}
+        """The meaning of each `sql_call`, by its identity."""
         self._values = values
         self._now: Any = values.get(NOW.key)
         self._scale: int | None = None
@@ -225,7 +244,7 @@ class Binder:
         return self._canonical(term if term.type is column.type else _cast(term, column.type))
 
     def _assigned(self, column: ColumnDef, expression: Expr) -> Term:
-        kind = column.type
+        kind, first = column.type, len(self.slots)
         with self._decimal_context(expression, kind):
             bound = self._bind(expression)
         if isinstance(bound, _Untyped):
@@ -250,10 +269,13 @@ class Binder:
             return _cast(bound, literal_type(kind))
         if kind.is_timestamp and (bound.type is DataType.DATE or self._is_from_clock(bound)):
             return _cast(bound, kind)
-        rounded = f"round(..., {kind.scale}) or " if is_exact and bound.type.is_numeric else ""
+        if (kind.is_numeric and bound.type.is_numeric) or {kind, bound.type} <= set(TEMPORAL):
+            del self.slots[first:]
+            self._draws.clear()
+            return self._typed(expression.cast(kind), None)
         raise TypeMismatchError(
             f"column {column.name!r} is {kind.value} and cannot take {expression!r}, which is "
-            f"{bound.type.value}; convert it with {rounded}.cast({kind.value!r})"
+            f"{bound.type.value}; convert it with .cast({kind.value!r})"
         )
 
     def _normalised(self, term: Term, column: ColumnDef) -> Term:
@@ -365,7 +387,9 @@ class Binder:
             self._scale = outer
 
     def _operand_types(self, expression: Expr) -> Iterator[DataType]:
-        if isinstance(expression, Call) and expression.target is not None:
+        if _is_sql_call(expression):
+            yield from self._operand_types(self._meaning(expression))
+        elif isinstance(expression, Call) and expression.target is not None:
             yield expression.target
         elif isinstance(expression, ColumnName):
             bound = self._bind(expression)
@@ -428,6 +452,10 @@ class Binder:
                 return _Untyped(expression.value, expression)
             case Placeholder():
                 return _Untyped(self._values.get(expression.key, UNBOUND), expression)
+            case Converted():
+                constant = self._bind(expression.source)
+                assert isinstance(constant, _Untyped)
+                return constant.converted(expression.convert)
             case InList():
                 return self._membership(expression)
             case Aliased():
@@ -508,11 +536,16 @@ class Binder:
 
     def _call(self, expression: Call) -> Term | _Untyped:
         op, args = expression.op, expression.args
+        if op.startswith(SQL):
+            return self._bind(self._meaning(expression))
+        if op.startswith(ESCAPING):
+            return self._like(op.removeprefix(ESCAPING), args)
         if op in DRAWS:
             return self._draw(expression)
         if op in CLOCKS or op in LATER_CLOCKS:
             return self._clock(op)
         if op in _MIRRORED:
+            args = tuple(self._meaning(x) if _is_sql_call(x) else x for x in args)
             for symbol, column, other in ((op, args[0], args[1]), (_MIRRORED[op], args[1], args[0])):
                 if (spelled := self._spelled_comparison(symbol, column, other, expression)) is not None:
                     return spelled
@@ -571,6 +604,36 @@ class Binder:
                 "use micros_between() or date_diff() for a number"
             )
         return _apply(op, *terms)
+
+    def _meaning(self, call: Call) -> Expr:
+        """Return an `sql_call` in the engine's operators."""
+        if id(call) not in self._lowered:
+            self.has_guessed |= any(key not in self._values for key in placeholders([call]))
+            self._lowered[id(call)] = call, lowered(call, list(map(self._typed_operand, call.args)))
+        _, meaning = self._lowered[id(call)]
+        self.is_reusable &= meaning.is_reusable
+        return meaning.expression
+
+    def _typed_operand(self, expression: Expr) -> TypedOperand:
+        """Find the type of an operand without creating its parameters."""
+        trial = copy(self)
+        trial.slots, trial._draws = [], []
+        bound = trial._bind(expression)
+        if isinstance(bound, _Untyped) and bound.source is expression and type(bound.value) in _ADAPTING:
+            return TypedOperand(expression, None, bound.value)
+        term = trial._as_term(bound, None)
+        if isinstance(term, ColumnRef):
+            return TypedOperand(expression, self._columns[term.column])
+        return TypedOperand(expression, ColumnDef("", term.type))
+
+    def _like(self, op: str, args: Sequence[Expr]) -> Term:
+        """Bind a match whose escape character is the backslash, which most constant patterns lack."""
+        string, pattern = self._arguments(op, list(map(self._compared, args)))
+        if isinstance(pattern, Parameter):
+            slot = self.slots[pattern.index] = guarded_pattern(self.slots[pattern.index])
+            if not has_backslash(slot.stored):
+                return _apply(op, string, pattern)
+        return _apply(op, string, pattern, self._typed(Literal("\\"), None))
 
     def _plugin_call(self, call: Call) -> Term:
         """Bind a call of a function plug-in, with the arguments in their declared types."""
@@ -1057,6 +1120,10 @@ def _constant_truth(term: Term, *, truth: bool) -> Term:
 
 def _has_type(constant: _Untyped) -> bool:
     return constant.value is not None and not isinstance(constant.value, Unbound)
+
+
+def _is_sql_call(expression: Expr) -> TypeGuard[Call]:
+    return isinstance(expression, Call) and expression.op.startswith(SQL)
 
 
 def _is_unbound(bound: Term | _Untyped) -> bool:

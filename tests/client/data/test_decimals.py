@@ -310,18 +310,16 @@ def test_groups_are_kept_ordered_and_filtered_as_numbers(orders: Table) -> None:
     ]
 
 
-def test_updates_take_what_loses_no_digit(orders: Table) -> None:
+def test_updates_round_expressions_but_no_constants(orders: Table) -> None:
     result = orders.update("price = 10", {"rate": Decimal("0.25")}).result()
     assert result.affected == 1
     assert orders.select(["rate"], "price = 10").rows() == [(Decimal("0.250000"),)]
     with pytest.raises(TypeMismatchError, match="quantize"):
         orders.update("price = 10", {"rate": Decimal("0.0000001")})
-    with pytest.raises(TypeMismatchError, match="cast"):
-        orders.update("price = 10", {"rate": col("rate") * Decimal("0.1")})
 
-    orders.update("price = 10", {"rate": (col("rate") * Decimal("0.5")).cast("decimal(18, 6)")}).result()
+    orders.update("price = 10", {"rate": col("rate") * Decimal("0.50001")}).result()
 
-    assert orders.select(["rate"], "price = 10").rows() == [(Decimal("0.125000"),)]
+    assert orders.select(["rate"], "price = 10").rows() == [(Decimal("0.125003"),)]
 
 
 def test_answers_in_every_form(orders: Table) -> None:

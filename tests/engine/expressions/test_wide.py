@@ -224,8 +224,12 @@ def test_wide_columns_in_writes_and_expressions():
         )
         store.sql("INSERT INTO t VALUES (999999999999999.9999, 1.50, 1.005, 1), (-2, 7, NULL, 2)")
         store.sql("UPDATE t SET w = round(w * 1.1, 2), n = n * 1.0 + d WHERE m > 0.00001")
-        with pytest.raises(CrescandoError, match="round"):
-            store.table("t").update(None, "w = w / 3").result()
+        tripled = store.table("t").update("m > 0", "w = w * 3.001", returning="w").result()
+        divided = store.table("t").update("m > 0", "w = w / 3.001", returning="w").result()
+        assert [each.returned.column("w") for each in (tripled, divided)] == [
+            [Decimal("3.33")],
+            [Decimal("1.11")],
+        ]
         (row,) = store.sql("SELECT m + 1, n, w, d, n / 3, sqrt(n * 10), abs(-w) FROM t WHERE n = 2.5").rows()
         assert (
             " ".join(map(str, row))

@@ -256,7 +256,7 @@ def update(**assignments) -> Template:
     [
         ({"delay": 40_000}, "out of range for int16"),
         ({"delay": 1.5}, "pass an int"),
-        ({"delay": col("fare")}, r"\.cast\('int16'\)"),
+        ({"delay": col("origin")}, r"\.cast\('int16'\)"),
         ({"delay": "x"}, "pass a number"),
         ({"origin": 5}, r"str\(value\)"),
         ({"day": "7/4/2013"}, "YYYY-MM-DD"),
