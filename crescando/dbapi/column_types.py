@@ -58,7 +58,7 @@ class TypeCompiler(PGTypeCompiler):
         return str(super().visit_ARRAY(type_, **kw))
 
     visit_DATETIME = PGTypeCompiler.visit_TIMESTAMP  # noqa: N815
-    visit_DOUBLE = PGTypeCompiler.visit_DOUBLE_PRECISION  # noqa: N815
+    visit_DOUBLE = PGTypeCompiler.visit_DOUBLE_PRECISION  # type: ignore[assignment]  # noqa: N815
 
 
 def _unless_null(convert: Callable[[Any], Any]) -> Any:
@@ -99,7 +99,7 @@ class _Interval(postgresql.INTERVAL):
         return cls(precision=interval.second_precision)
 
     # With ``native=False``, SQLAlchemy would compare the column's timestamps with intervals.
-    adapt_native_to_emulated = adapt_emulated_to_native
+    adapt_native_to_emulated = adapt_emulated_to_native  # type: ignore[assignment]
 
     def literal_processor(self, dialect: Any) -> Any:
         return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"

@@ -44,6 +44,8 @@ class PostgresUnknownColumnError(_ClassifiedError, UnknownColumnError):
 class PostgresSqlError(_ClassifiedError, SqlError):
     """A statement is malformed."""
 
+    position: int
+
 
 class PostgresNotSupportedError(PostgresSqlError, NotSupportedError):
     """A statement uses a feature that is not supported."""
