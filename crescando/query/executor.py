@@ -269,9 +269,13 @@ _Pending = dict[Waitable, "StatementRun | TransactionDispatcher"]
 
 
 class Executor:
-    """Runs SQL statements through a dispatcher. It is thread-safe."""
+    """Runs SQL statements through a dispatcher. It is thread-safe.
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    `translating` returns the executor that translates a string for this one.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, translating: Callable[[Executor], Any]) -> None:
+        self._translating = translating
         self._dispatcher, self._home = dispatcher, dispatcher.home
         self._transaction: TransactionDispatcher | None = None
         self.dispatcher = dispatcher
@@ -566,9 +570,7 @@ class Executor:
                     return self.submit(text, params, planned_for, may_stream=may_stream)
                 return self._or_stream(started, text, params, planned_for) if plan.is_capped else started
         if isinstance(text, str):
-            from crescando.query.postgres.executor import PostgresExecutor
-
-            return PostgresExecutor(self).submit(text, params, planned_for)
+            return self._translating(self).submit(text, params, planned_for)
         return self.submit(text, params, planned_for, may_skip_log=True, may_stream=may_stream)
 
     def anticipate(self, statements: Iterable[tuple[Source, Any, PlannedFor | None]]) -> int:

@@ -33,9 +33,7 @@ class Executors:
         """Return the executor of SQL statements."""
         core = self.require_core()
         if self._sql is None:
-            from crescando.query.postgres.executor import PostgresExecutor
-
-            self._sql = PostgresExecutor(core)
+            self._sql = _translating(core)
         return self._sql
 
     def stream(self, text: str, params: Params, timeout_s: float | None) -> AnswerStream:
@@ -59,8 +57,14 @@ class Executors:
 
             self._dispatcher.home.check_usable()
             with self._dispatcher.lock:
-                self.core = self.core or Executor(self._dispatcher)
+                self.core = self.core or Executor(self._dispatcher, _translating)
         return self.core
+
+
+def _translating(core: Executor) -> PostgresExecutor:
+    from crescando.query.postgres.executor import PostgresExecutor
+
+    return PostgresExecutor(core)
 
 
 def _as_stream(result: Answer | AnswerStream) -> AnswerStream:
