@@ -25,7 +25,7 @@ from crescando.schema import (
     TableSchema,
 )
 from crescando.sql.column_input import with_normal_form
-from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.deparse import type_name
 from crescando.sql.postgres.reflection import Definitions
 from crescando.sql.postgres.types import type_of
 from crescando.sql.printer import quoted

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from crescando.sql.postgres.deparse.queries import Deparser
+from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.deparse.queries import Deparser, sort_order
 from crescando.sql.postgres.deparse.tracer import Tracer
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.types import Type
 from crescando.sql.postgres.values import assigned, scalar
 from crescando.sql.tree import Node
+
+__all__ = ["expression_template", "query_template", "record_query", "recorded", "sort_order", "type_name"]
 
 
 def expression_template(node: Node, tracer: Tracer, kind: Type | None = None) -> str:

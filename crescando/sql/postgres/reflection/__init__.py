@@ -17,8 +17,7 @@ from crescando.engine.functions.formatting import quote_ident
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
-from crescando.sql.postgres.deparse.constants import type_name
-from crescando.sql.postgres.deparse.queries import sort_order
+from crescando.sql.postgres.deparse import sort_order, type_name
 from crescando.sql.postgres.reflection.store_dialect import translated_expression, translated_view
 from crescando.sql.postgres.types import type_of
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from crescando.engine.functions.registry import IMPLICIT, NAMES
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres.deparse.constants import type_name
+from crescando.sql.postgres.deparse import type_name
 from crescando.sql.postgres.overloads import is_implicit
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import BOOL, DATE, FLOAT4, INT8, UNKNOWN, Type, type_of
