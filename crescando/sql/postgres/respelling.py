@@ -42,7 +42,7 @@ def bound_in_any_case(
     except PostgresError as error:
         if error.sqlstate not in _MISSING:
             raise
-        missed = error
+        missed = error.with_traceback(None)  # A cycle with this frame would keep those of the callers alive.
     again = Statement(statement.text)
     words = words_of(again.reader.tokens)
     translated, template = call_with(WORDS, words, lambda: _bound(again, schemas, bind, is_embedded))
