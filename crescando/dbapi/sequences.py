@@ -57,7 +57,8 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
 
     def steps() -> Steps[range]:
         yield (reserved := dispatcher.backend.take_values(schema, stored, n_keys, beyond, is_exact=False))
-        return reserved.result()
+        values: range = reserved.result()
+        return values
 
     timeout_s = checked_timeout(connection.timeout_s, dispatcher.timeout_s)
     try:

@@ -95,7 +95,7 @@ class Scope:
     """The definitions of WINDOW, as they are written."""
     stored: set[str] = field(default_factory=set)
     """In a query, the aliases of the items that are tables, which have system columns."""
-    aliases: dict[str, str] = field(default_factory=dict)
+    hidden: dict[str, str] = field(default_factory=dict)
     """The alias that hides the name of each table that has one."""
     has_draws: bool = False
     has_aggregate: bool = False
@@ -184,7 +184,7 @@ class Scope:
             if alias in scope.tables:
                 return scope
         for scope in self.levels():
-            if meant := scope.aliases.get(alias):
+            if meant := scope.hidden.get(alias):
                 message = f'invalid reference to FROM-clause entry for table "{alias}"'
                 hint = f'Perhaps you meant to reference the table alias "{meant}".'
                 raise PostgresError("42P01", message, hint=hint, position=position)

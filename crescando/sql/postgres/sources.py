@@ -195,7 +195,7 @@ class Sources(CallBinder, ABC):
         added = self.scope.add(alias, renamed(columns, names) if names else columns)
         label = self.scope.labels[alias]
         if alias != name:
-            self.scope.aliases[name] = alias
+            self.scope.hidden[name] = alias
         for level in self.scope.levels():
             if level.n_added and columns is level.queries.get(level.recursive):
                 self.scope.carried = added[-level.n_added :]

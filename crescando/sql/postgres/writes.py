@@ -134,7 +134,7 @@ class WriteBinder(SelectBinder):
     def _change(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         self.scope = Scope(self.scope, relations=self.scope.relations)
         self.scope.add(alias, columns_of(schema))
-        self.scope.aliases[schema.local_name] = alias
+        self.scope.hidden[schema.local_name] = alias
         sources = node.args["sources"] and self.joined(node.args["sources"])
         assignments = self._assignments(node, schema)
         return {"expressions": assignments, "sources": sources, "where": self.clause(node.args["where"])}
