@@ -14,7 +14,7 @@ from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.dialects import INTERVAL_UNITS
 from crescando.sql.postgres import overloads
 from crescando.sql.postgres.bound_values import resolved
-from crescando.sql.postgres.families.time_casts import typed
+from crescando.sql.postgres.families import time_casts
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
@@ -76,7 +76,7 @@ def _scalar(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     }
     if not (matches := overloads.best_matches(list(results), given, overloads.is_lenient)):
         return None
-    values, result = list(map(typed, arguments, matches[0])), results[matches[0]]
+    values, result = list(map(time_casts.typed, arguments, matches[0])), results[matches[0]]
     is_local = TIMESTAMPTZ in matches[0] and entry.operator not in _ON_INSTANTS
     if is_local:
         values = [converted(each, TIMESTAMP) if each.type.base == TIMESTAMPTZ else each for each in values]
