@@ -50,14 +50,18 @@ def statement(random):
     return f"UPDATE facts SET {random.choice(ASSIGNMENTS)} FROM s WHERE {test}"
 
 
+def play(seeds, ours, theirs):
+    for seed in seeds:
+        random = Random(seed)
+        for each in [*definitions(random), *(statement(random) for _ in range(8))]:
+            assert outcome(ours, each) == outcome(theirs, each), (seed, each)
+            assert outcome(ours, "TABLE facts") == outcome(theirs, "TABLE facts"), (seed, each)
+
+
 @pytest.mark.parametrize("placed", ["three"], indirect=True)
 def test_rows_counts_and_errors_are_equal(placed, referee):  # noqa: F811
     with all_large(), patch.object(lookup_join, "_commit", side_effect=lookup_join._commit) as commit:
-        for seed in range(scaled(3, 20)):
-            random = Random(seed)
-            for each in [*definitions(random), *(statement(random) for _ in range(8))]:
-                assert outcome(placed, each) == outcome(referee, each), (seed, each)
-                assert outcome(placed, "TABLE facts") == outcome(referee, "TABLE facts"), (seed, each)
+        play(range(scaled(3, 20)), placed, referee)
     assert commit.call_count >= 3
 
 

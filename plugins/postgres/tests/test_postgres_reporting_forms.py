@@ -71,14 +71,18 @@ FORMS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def both(ours, referee):  # noqa: F811
+def set_up(*connections):
     rng = random.Random(1)
     choices = [["NULL", *(f"'{x}'" for x in each)] for each in COLUMNS.values()]
     rows = ", ".join(f"({n}, {', '.join(map(rng.choice, choices))})" for n in range(1, 90))
-    for each in (ours, referee):
+    for each in connections:
         each.execute(f"CREATE TABLE facts (id int PRIMARY KEY, {', '.join(COLUMNS)})")
         each.execute(f"INSERT INTO facts VALUES {rows}")
+
+
+@pytest.fixture(scope="module")
+def both(ours, referee):  # noqa: F811
+    set_up(ours, referee)
     return ours, referee
 
 

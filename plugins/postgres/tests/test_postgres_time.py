@@ -12,7 +12,7 @@ from tests.scale import scaled
 @contextmanager
 def in_zone(zone, *connections):
     for each in connections:
-        each.execute("SELECT set_config('TimeZone', %s, false)", [zone])
+        each.execute(f"SET TIME ZONE '{zone}'")
     try:
         yield
     finally:

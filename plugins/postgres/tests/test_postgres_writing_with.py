@@ -60,16 +60,20 @@ def test_listed_statements_agree(placed, referee):  # noqa: F811
         assert rolled_back(placed, statement)[0] == "0A000", statement
 
 
-@pytest.mark.parametrize(("placed", "path"), [("three", "small"), ("one", "merged")], indirect=["placed"])
-def test_generated_statements_agree(placed, referee, path):  # noqa: F811
-    rng = Random(path)
+def play(seed, path, ours, theirs):
+    rng = Random(seed)
     for number in range(N_GENERATED):
         if not number % 4:
-            set_up(placed, referee)
+            set_up(ours, theirs)
         statement = generated(rng)
-        with PATHS[path](), placed.transaction() if number % 3 == 2 else nullcontext():
-            ours = outcome(placed, statement)
-        assert (ours, contents(placed)) == (outcome(referee, statement), contents(referee)), statement
+        with PATHS[path](), ours.transaction() if number % 3 == 2 else nullcontext():
+            found = outcome(ours, statement)
+        assert (found, contents(ours)) == (outcome(theirs, statement), contents(theirs)), statement
+
+
+@pytest.mark.parametrize(("placed", "path"), [("three", "small"), ("one", "merged")], indirect=["placed"])
+def test_generated_statements_agree(placed, referee, path):  # noqa: F811
+    play(path, path, placed, referee)
 
 
 @pytest.mark.parametrize("placed", ["one"], indirect=True)
