@@ -343,7 +343,7 @@ def test_foreign_keys_of_every_type_are_compared_by_value(store, monkeypatch, li
     monkeypatch.setattr(stored_rows, "LISTED_MAX", listed_max)
     values = {
         "DATE": [date(2020, 1, 1), date(2020, 1, 2)],
-        "TIMESTAMP": [datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, 0, 0, 0, 1, tzinfo=UTC)],
+        "TIMESTAMPTZ": [datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, 0, 0, 0, 1, tzinfo=UTC)],
         "DECIMAL(9,2)": [Decimal("1.50"), Decimal("1.51")],
         "DOUBLE": [float("nan"), 0.0],
         "BYTEA": [b"\xff", b""],
@@ -508,7 +508,7 @@ def test_the_flights_reference_their_airlines_but_not_all_their_planes(store):
     store.sql("CREATE TABLE planes (tailnum TEXT PRIMARY KEY, seats INT CHECK (seats > 0))")
     store.sql(
         "CREATE TABLE flights (id SERIAL PRIMARY KEY, carrier TEXT NOT NULL REFERENCES airlines, flight INT, "
-        "tailnum TEXT REFERENCES planes, time_hour TIMESTAMP, UNIQUE (time_hour, carrier, flight))"
+        "tailnum TEXT REFERENCES planes, time_hour TIMESTAMPTZ, UNIQUE (time_hour, carrier, flight))"
     )
 
     def load_csv(table, name):
