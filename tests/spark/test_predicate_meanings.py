@@ -9,6 +9,7 @@ import pytest
 from crescando.datatypes.temporal.zones import zone_of
 from crescando.engine.functions import NAMES
 from crescando.errors import ReadFailedError, StatementError
+from crescando.expressions.parser import parse_expression
 from crescando.spark import extract
 from crescando.spark.predicates import doubts, resolution
 from crescando.spark.predicates.conjuncts import conjuncts
@@ -49,7 +50,7 @@ class Comparison:
         except StatementError:
             return "refused", None
         try:
-            rows = self.table.select("id", predicate.sql).rows()
+            rows = self.table.select("id", parse_expression(predicate.sql)).rows()
         except ReadFailedError:
             return "failed", None
         return "as written" if predicate.sql == written else "translated", sorted(key for (key,) in rows)

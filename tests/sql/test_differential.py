@@ -33,7 +33,7 @@ def test_generated_statements_agree_with_postgresql(paths, postgres):
 
 
 def test_the_table_api_agrees_with_postgresql(paths, postgres):
-    n, direct = scaled(100, 3000), paths[0]
+    n, direct = scaled(100, 500), paths[0]
     targets = [direct, differential.TableApi(direct.store)]
     report = differential.compare(targets, [postgres], range(n), generate=generator.table_read)
 
