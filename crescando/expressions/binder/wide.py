@@ -84,7 +84,10 @@ def without_widening(term: Term) -> Term | None:
     args = tuple(x.args[0] if isinstance(x, Apply) and x.op == "widen" else x for x in term.args)
     if term.type is VARDECIMAL or not all(each.type.is_exact for each in args):
         return None
-    return Apply(term.op, args, result_type(term.op, [each.type for each in args]))
+    kind = result_type(term.op, [each.type for each in args])
+    if kind.is_integer and any(x is not y and is_constant(x) for x, y in zip(args, term.args, strict=True)):
+        return None  # A widened integer constant is a cast to numeric, whose result must be a decimal.
+    return Apply(term.op, args, kind)
 
 
 def is_constant(term: Term) -> bool:

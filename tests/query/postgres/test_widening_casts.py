@@ -72,3 +72,9 @@ def test_a_widened_column_has_the_wide_type(oracle, store, narrow, wide):
 def test_arithmetic_on_a_widened_column_of_a_view_does_not_overflow(store):
     store.sql("CREATE VIEW widened AS SELECT c_int4::int8 AS x FROM t")
     assert store.sql("SELECT x * 2 FROM widened").rows() == [(-(1 << 32),)]
+
+
+def test_arithmetic_on_a_bigint_constant_cast_to_numeric_returns_decimals():
+    with crescando.open() as opened:
+        query = "SELECT 5::int8::numeric + 1, 5::int8::numeric * i FROM (VALUES (2)) v (i)"
+        assert list(map(repr, opened.sql(query).rows()[0])) == ["Decimal('6')", "Decimal('10')"]
