@@ -31,9 +31,9 @@ class Executors:
 
     def sql(self) -> PostgresExecutor:
         """Return the executor of SQL statements."""
-        core = self.require_core()
+        refuse_reentry()
         if self._sql is None:
-            self._sql = _translating(core)
+            self._sql = _translating(self.require_core())
         return self._sql
 
     def stream(self, text: str, params: Params, timeout_s: float | None) -> AnswerStream:

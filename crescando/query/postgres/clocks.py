@@ -105,11 +105,12 @@ class Clocks:
     def __init__(self) -> None:
         self._clocks = WeakKeyDictionary[Dispatcher, Clock]()
         self._lock = Mutex()
+        self._has_settings = False
 
     def of(self, dispatcher: Dispatcher) -> Clock:
         """Return the clock for a statement. The first one of a transaction fixes its time."""
         if not dispatcher.is_transaction:
-            return self._clocks.get(dispatcher.home, ACTUAL)
+            return self._clocks.get(dispatcher.home, ACTUAL) if self._has_settings else ACTUAL
         return self._clocks.get(dispatcher) or self._clocks.setdefault(
             dispatcher, self.of(dispatcher.home)._replace(start_s=time())
         )
@@ -117,6 +118,7 @@ class Clocks:
     def apply(self, dispatcher: Dispatcher, command: SetClock) -> None:
         """Change a setting. A rollback does not undo the change to the session."""
         dispatcher.check_usable()
+        self._has_settings = True
         for each in _owners(dispatcher, command.is_local):
             old = self.of(each)
             if isinstance(command, SetZone):
@@ -128,6 +130,7 @@ class Clocks:
 
     def add_temporary(self, dispatcher: Dispatcher) -> None:
         """Give a session a temporary schema, unless it has one."""
+        self._has_settings = True
         with self._lock:
             path = self.of(dispatcher.home).path
             name = path.temporary or path.with_temporary().temporary

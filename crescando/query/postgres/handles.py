@@ -140,12 +140,13 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
     _sent: Promise[Any]
     _driven: StatementHandle | None = None
 
-    def _on_done(self, sent: Promise[Any]) -> None:
-        if sent.exception() is not None:
+    def __call__(self, sent: Promise[Any]) -> None:
+        """Proceed once the operation is done. A bound method would be another object for the collector."""
+        if sent._error is not None:
             _start_driving(self._write, self._after_failure())
 
     def _after_failure(self) -> StatementHandle:
-        with self._dispatcher.lock:  # A waiter can arrive before `_on_done`.
+        with self._dispatcher.lock:  # A waiter can arrive before the callback.
             self._driven = self._driven or _undriven(self._write)
             return self._driven
 
@@ -166,7 +167,8 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
 
     def _peek(self) -> Any:
         result = self._write._started._peek()
-        return result if result is PENDING else presented(result, self._write._translated)
+        has_rows = result is not PENDING and result.returned is not None
+        return presented(result, self._write._translated) if has_rows else result
 
     def _steps(self) -> Steps[Any]:
         yield self._sent
@@ -201,7 +203,7 @@ def driven(write: TranslatedHandle) -> SentWrite | StatementHandle:
     """Return a handle that proceeds without a waiter, as a write must."""
     if isinstance(write._started, WriteHandle) and (sent := write._started._first_attempt()) is not None:
         sending = SentWrite(write._dispatcher, write, sent)
-        sent.add_done_callback(sending._on_done)
+        sent.add_done_callback(sending)
         return sending
     _start_driving(write, handle := _undriven(write))
     return handle

@@ -47,8 +47,15 @@ class Parameters(Struct, gc=False):
         else:
             values = () if params is None else by_key(params).values()
         kinds, typed = [], []
+        value: Any
         for each in values:
-            oid, value = _typed(each)
+            # The commonest values save two calls.
+            if type(each) is int and -(1 << 31) <= each < 1 << 31:
+                oid, value = oids.INT4, each
+            elif type(each) is str and "\0" not in each:
+                oid, value = 0, each
+            else:
+                oid, value = _typed(each)
             kinds.append(oid)
             typed.append(value)
         return cls(tuple(kinds), tuple(typed))
@@ -96,15 +103,15 @@ def _typed_column(values: Sequence[Any]) -> tuple[int | None, Sequence[Any]]:
 
 
 def _typed(value: Any) -> tuple[int, Any]:
-    # The commonest values need none of the tests below.
-    if type(value) is str and "\0" not in value:
-        return 0, value
-    if type(value) is int and (oid := _integer_type(value)):
+    # These values need none of the tests below.
+    if oid := _integer_type(value) if type(value) is int else _OIDS.get(type(value)):
         return oid, value
+    if value is None:
+        return 0, None
     if is_list(value) or isinstance(value, set | frozenset | range):
         oid, elements = _array([_scalar(each) for each in value])
         return oid, starting_at(lower_bound(value), elements)
-    if type(value) not in (int, str) and (values := series_values(value)) is not None:
+    if (values := series_values(value)) is not None:
         return _typed(values)
     return _scalar(value)
 
