@@ -16,7 +16,7 @@ from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres.any_case import WORDS, Words, respelled, words_of
 from crescando.sql.postgres.resolver import Resolver
-from crescando.sql.postgres.schema_alias import replace_alias
+from crescando.sql.postgres.schema_alias import replace_alias, respell_schemas
 from crescando.sql.postgres.statements import Statement, Translated
 from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.search_path import Name
@@ -71,7 +71,7 @@ def _bound(
     statement: Statement, schemas: Mapping[str, TableSchema], bind: _Bind, is_embedded: bool
 ) -> _Binding:
     body = statement._body
-    absent = replace_alias(statement, schemas) if is_embedded else ()
+    absent = replace_alias(statement, schemas) + respell_schemas(statement, schemas) if is_embedded else ()
     if WORDS.get() is not None:
         _respell_with_queries(body, Resolver(schemas))
     if statement.kind == "ddl":  # Its planner would notice a missing name too late for a second attempt.
@@ -110,7 +110,7 @@ def _respell_write(write: Node, names: Resolver) -> None:
 
 
 def _respell_definition(body: Node, names: Resolver) -> None:
-    if body.key == "create table" and body.args.get("may_exist"):
+    if body.key in ("create table", "create view") and body.args.get("may_exist"):
         _respell_existing(body, names)
     # With IF EXISTS, a statement on a missing object is valid, and must not reach another one.
     elif body.key in _ON_TABLES and not body.args.get("may_be_missing"):
@@ -133,7 +133,7 @@ def _respell_reference(key: Node, body: Node, names: Resolver) -> None:
 
 
 def _respell_existing(creation: Node, names: Resolver) -> None:
-    """Keep IF NOT EXISTS from creating an empty table that would hide the one that a program has filled."""
+    """Keep IF NOT EXISTS from creating a table or view that would hide the one that a program has used."""
     name = Name.of(creation.this)
     if creation.args["is_temporary"] or not (found := _table(creation.this, names)):
         return

@@ -142,6 +142,32 @@ def test_a_new_table_references_itself(store, definition):
         store.sql("INSERT INTO orders VALUES (8, 1)")
 
 
+def test_if_not_exists_respects_a_view(store):
+    store.sql('CREATE VIEW "Recent" AS SELECT id FROM orders WHERE id > 1')
+    store.sql("CREATE VIEW IF NOT EXISTS Recent AS SELECT 7")
+    assert store.sql("SELECT * FROM Recent").rows() == [(2,)]
+
+
+def test_a_schema_is_found_as_it_is_spelled():
+    with crescando.open() as store:
+        store.sql('CREATE SCHEMA "Sales"')
+        store.sql('CREATE TABLE "Sales"."Orders" AS SELECT 1 AS n')
+        store.sql("CREATE SCHEMA IF NOT EXISTS Sales")
+        store.sql("CREATE TABLE IF NOT EXISTS Sales.Orders (n int)")
+        store.sql("INSERT INTO Sales.Orders VALUES (2)")
+        store.sql("DROP SCHEMA IF EXISTS Sales CASCADE")
+        query = "SELECT sum(n) FROM Sales.Orders"
+        assert store.sql(query).rows() == [(3,)]
+        assert store.tables() == ("Sales.Orders",)
+        other = store.session("other")
+        other.sql("CREATE SCHEMA Sales")
+        other.sql("CREATE TABLE Sales.Orders AS SELECT 5 AS n")
+        assert store.sql(query).rows() == [(5,)]
+        for _ in range(2):
+            store.sql("DROP SCHEMA Sales CASCADE")
+        assert store.tables() == ()
+
+
 def test_a_foreign_key_references_a_new_column(store):
     store.sql('ALTER TABLE "Orders" ADD id int UNIQUE, ADD parent int REFERENCES "Orders" (id)')
     store.sql('INSERT INTO "Orders" ("Id", id, parent) VALUES (3, 7, 7)')
