@@ -36,7 +36,7 @@ def _as_tuple(owner: Struct, field: str) -> None:
     force_setattr(owner, field, (names,) if isinstance(names, str) else tuple(names))
 
 
-class Unique(Struct, frozen=True, array_like=True, tag="unique"):
+class Unique(Struct, frozen=True, array_like=True, weakref=True, tag="unique"):
     """No two rows have equal values in all `columns`. A row with NULL in one of them is exempt.
 
     Parameters
@@ -98,7 +98,7 @@ Key = tuple[str, ...] | Unique
 """The values by which rows are compared: columns, or a unique constraint that computes them."""
 
 
-class Check(Struct, frozen=True, array_like=True, tag="check"):
+class Check(Struct, frozen=True, array_like=True, weakref=True, tag="check"):
     """A predicate that is true or NULL for every row.
 
     Parameters

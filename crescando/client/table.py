@@ -18,10 +18,11 @@ import msgspec
 from crescando.catalog.constraints import Constraint
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
-from crescando.client.alteration.new_definitions import new_constraint
+from crescando.client.alteration.new_definitions import new_constraint, remember_stored
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.frame_hints import with_frame_types
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
@@ -114,7 +115,8 @@ class Table:
     @property
     def schema(self) -> TableSchema:
         """The table's schema, from the session's cached catalog."""
-        return self._dispatcher.schema(self.name)
+        remember_stored(schema := self._dispatcher.schema(self.name))
+        return schema
 
     # Schema changes.
     def add_column(self, name: str, type: DataType | str, *, timeout_s: float | None = None) -> None:
@@ -279,7 +281,7 @@ class Table:
         Arguments, result and errors are those of `insert`. The table needs a primary key, and all rows
         must supply the same columns. If a key occurs more than once, the last row wins.
         """
-        self.schema.require_primary_key("upsert")
+        self._dispatcher.schema(self.name).require_primary_key("upsert")
         return self._submit_rows(Kind.UPSERT, rows, nan_is_null, returning)
 
     def update(
@@ -768,12 +770,15 @@ def _select(
     names = schema.column_names
     template = _isolated(read_template(columns, where, names), isolation)
     outputs = [name for name, _ in template.outputs] or names
+    terms = [term for _, term in template.outputs]
     order: tuple[tuple[int, bool], ...] = ()
     if order_by is not None:
         template, order = with_sort_keys(template, orderings_of(order_by, outputs, names), schema)
     if n_needed is not None:
         template = replace(template, order=order, limit=n_needed)
-    return ResolvedStatement(template, rows_answer(len(outputs), order, offset, limit))
+    return ResolvedStatement(
+        template, with_frame_types(rows_answer(len(outputs), order, offset, limit), terms)
+    )
 
 
 def _aggregate(
@@ -801,7 +806,8 @@ def _groups(
     n_keys = len(template.group_by)
     clauses = Clauses(having_of(having, names), orderings_of(order_by, names), offset, limit, n_keys)
     clauses.check(columns)
-    return ResolvedStatement(template, groups_answer(names, clauses))
+    terms = [*(term for _, term in template.group_by), *(call.term for _, call in template.aggregates)]
+    return ResolvedStatement(template, with_frame_types(groups_answer(names, clauses), terms))
 
 
 def _isolated(template: Template, isolation: Isolation) -> Template:

@@ -36,6 +36,7 @@ from crescando.expressions.lists import split_list
 from crescando.expressions.parameters import placeholders
 from crescando.expressions.translate import Translator, is_built_in
 from crescando.sql.aggregates import AGGREGATES
+from crescando.sql.clock import LATER_CLOCKS
 from crescando.sql.constant import Numeral
 from crescando.sql.lexicon import QUOTED, STRING
 from crescando.sql.parser import Parser
@@ -243,7 +244,9 @@ def _as_one_call(text: str, first_positional: int, failure: PredicateError) -> E
     nodes = list(tree.walk())
     called = {each.this for each in nodes if each.key == "function"}
     for name in called:
-        if f"no function {name}()" in failure.message and not calls.is_built_in(name):
+        if f"no function {name}()" in failure.message and not (
+            calls.is_built_in(name) or name in LATER_CLOCKS
+        ):
             raise failure
     starts = {each.this.start for each in nodes if each.key == "column"}
     for token in reversed(reader.tokens):

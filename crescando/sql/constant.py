@@ -275,8 +275,7 @@ def _misplaced(document: Document) -> TypeMismatchError:
     if document.json.startswith("["):
         return TypeMismatchError("an array has only one dimension; flatten the list", sqlstate="0A000")
     return TypeMismatchError(
-        "values of type dict are not supported here; use one column per key, or a column of type "
-        "JSONB NORMALIZED (jsonb in PostgreSQL's dialect)"
+        "values of type dict are not supported here; use one column per key, or a column of type jsonb"
     )
 
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando import Check, ColumnDef, DataType, TableSchema, agg, col, expr, param
+from crescando import Check, ColumnDef, DataType, TableSchema, Unique, agg, col, expr, param
 from crescando import functions as f
 from crescando.errors import ConstraintError, PredicateError, TypeMismatchError, UnknownColumnError
 from crescando.expressions.binder import template
@@ -73,6 +73,11 @@ def test_a_string_has_the_values_and_type_that_it_has_in_sql(store, sql):
         ("j ->> :key", [{"key": "a"}, {"key": "b"}]),
         ("j @> ?", [('{"a":"x"}',), ('{"a":"y"}',)]),
         ("k IN ? AND s ~ 'a'", [([1, 3],), ([3],)]),
+        ("n IN ? OR s ~ 'b'", [([],), ([7],), ([None],), (["7"],), ([8],)]),
+        ("s = ANY(?)", [(["a_c"],), (["b", None],), ([],)]),
+        ("concat(s, cardinality(?::text[]))", [(["a"],), ([],), (["a", "b"],)]),
+        ("u = ANY(?)", [([UUID],), ([],)]),
+        ("d NOT IN ? AND s ~ 'a'", [(["2024-01-31"],), (["2024-01-30"],)]),
         ("to_char(?::date, ?)", [("2024-01-02", "YYYY"), ("2025-03-02", "MM")]),
     ],
 )
@@ -86,6 +91,8 @@ def test_parameters_are_typed_as_in_sql(store, sql, sets):
     [
         (col("x").cast("int32"), "x::int"),
         (col("p").cast(DataType.INT8), "p::tinyint"),
+        (col("b").cast("int64"), "b::bigint"),
+        (col("b").cast("int8"), "b::tinyint"),
         (col("x").cast("string"), "x::text"),
         (col("x").cast("decimal(9,2)"), "x::numeric(9,2)"),
         (f.concat(col("s"), "!", col("n")), "concat(s, '!', n)"),
@@ -151,6 +158,37 @@ def test_errors_have_the_classes_of_the_table_api(store, sql, error):
         store.table("t").select([sql])
 
 
+@pytest.mark.parametrize(
+    "sql", ["statement_timestamp()", "clock_timestamp()", "localtimestamp", "localtime", "localtimestamp(6)"]
+)
+def test_a_clock_is_read_at_each_execution(store, sql):
+    first, second = (store.table("t").select([sql], "k = 1").rows()[0][0] for _ in range(2))
+    expected = store.sql(f"SELECT {sql}").rows()[0][0]
+    assert first != second
+    assert (type(first), first.tzinfo) == (type(expected), expected.tzinfo)
+
+
+def test_a_column_can_have_the_name_of_a_session_function(store):
+    like = {"User": ["a"], "localtime": [1]}
+    table = store.create_table(
+        "logins", like=like, partition_key="localtime", constraints=[Check("user ~ '^a'")]
+    )
+    table.insert(like).result()
+    assert table.select("localtime", "user ~ 'a'").rows() == [(1,)]
+    with pytest.raises(ConstraintError):
+        table.insert({"User": "b", "localtime": 1}).result()
+
+
+def test_frames_have_the_types_that_they_have_in_sql(store):
+    table = store.table("t")
+    outputs = "extract(year FROM d) AS y, extract(second FROM at) AS c, round(p / 3, 1) AS q, p * 2 AS e"
+    expected = store.sql(f"SELECT {outputs} FROM t WHERE k = 1").to_pandas()
+    assert list(map(str, expected.dtypes)) == ["int64", "float64", "float64", "object"]
+    assert table.select(outputs, "k = 1", order_by="s").to_pandas().dtypes.equals(expected.dtypes)
+    groups = table.aggregate("k = 1", group_by=[col("d").extract("month")], q=agg.sum("p / 3"), n=agg.count())
+    assert list(map(str, groups.to_pandas().dtypes)) == ["int64", "float64", "int64"]
+
+
 def test_set_converts_as_in_sql(store):
     store.sql("CREATE TABLE prices AS SELECT k, n, p, d, j FROM t")
     changes = """p = p * 1.19, n = n / 2.0, d = d + INTERVAL 1 DAY, j = j || '{"b": 1}'"""
@@ -209,6 +247,41 @@ def test_new_definitions_mean_what_they_mean_in_sql(store):
     )
     with pytest.raises(ConstraintError):
         copy.insert({"k": 3, "X": 4.9}).result()
+
+
+def test_a_new_default_is_converted_as_in_sql(store):
+    columns = (
+        ColumnDef("k", DataType.INT64),
+        ColumnDef("n", DataType.INT8, default="2.6"),
+        ColumnDef("at", DataType.TIMESTAMP_NTZ, default="LOCALTIMESTAMP"),
+    )
+    table = store.create_table(TableSchema("defaults", columns, "k"))
+    table.insert({"k": 1}).result()
+    assert table.select("n, at <= localtimestamp").rows() == [(3, True)]
+
+
+def test_a_new_unique_index_means_what_it_means_in_sql(store):
+    unique = Unique((), elements=("x::int DESC",), where="x::int > 2")
+    table = store.create_table("rounded", like={"k": [1], "x": [0.5]}, primary_key="k", constraints=[unique])
+    table.insert({"k": [1, 2, 3, 4], "x": [2.1, 2.2, 2.6, 3.6]}).result()
+    with pytest.raises(ConstraintError):
+        table.insert({"k": 5, "x": 3.1}).result()
+
+
+def test_stored_constraints_keep_their_meaning_when_they_are_added_again(store):
+    constraints = (Check('CAST("X" AS int) <> 5'), Unique((), elements=('CAST("X" AS int)',)))
+    source = store.create_table(TableSchema("source", COLUMNS, "k", constraints=constraints).with_ids(1))
+    stored = source.schema
+    for each in stored.constraints:
+        source.drop_constraint(each.name)
+        source.add_constraint(each)
+    for table in (
+        source,
+        store.create_table(TableSchema("within", stored.columns, "k", constraints=stored.constraints)),
+        store.create_table(TableSchema("added", stored.columns, "k"), constraints=stored.constraints),
+    ):
+        table.insert({"k": [1, 2, 3], "X": [4.9, 6.9, 7.1]}).result()
+        assert table.count() == 3
 
 
 def test_definitions_from_a_catalog_keep_their_meaning(store):

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from decimal import Decimal
@@ -58,6 +58,7 @@ from crescando.expressions.binder.sql_calls import (
     TypedOperand,
     guarded_pattern,
     has_backslash,
+    is_untyped_list,
     lowered,
 )
 from crescando.expressions.binder.time_ranges import as_range
@@ -126,6 +127,14 @@ _SMALLINT_ARRAYS = {DataType("int8[]"), DataType("int16[]")}
 
 _ADAPTING = frozenset({NoneType, Unbound, str, UuidString, int, Decimal, Numeral})
 """The constants whose type in SQL depends on their use or on their value."""
+
+_CLOCK_READINGS: dict[str, Callable[[dt.datetime], Constant] | None] = {
+    "current_timestamp": None,
+    "current_date": dt.datetime.date,
+    "localtimestamp": lambda now: dt.datetime.combine(now.date(), now.time()),
+    "localtime": dt.datetime.time,
+}
+"""The words that read the clock, and how each converts the instant."""
 
 _ARITHMETIC = frozenset({"+", "-", "*", "div", "truediv", "floordiv", "%", "neg", "abs", "floor", "ceil"})
 _CHOICES = frozenset({"coalesce", "greatest", "least"})
@@ -480,8 +489,8 @@ class Binder:
         return self._schema.column(name)
 
     def _names_clock(self, column: ColumnName) -> bool:
-        """Return whether a name means one of `CLOCKS`, because no column has it."""
-        if not isinstance(column, Identifier) or column.name.lower() not in CLOCKS:
+        """Return whether a name means a clock, because no column has it."""
+        if not isinstance(column, Identifier) or column.name.lower() not in _CLOCK_READINGS:
             return False
         names = self._schema.column_names
         return resolve(column, names) not in names
@@ -502,7 +511,8 @@ class Binder:
         now = _Untyped(self._now, NOW)
         if name in LATER_CLOCKS:
             return now.converted(_statement_time)
-        return now.converted(_date_of) if name == "current_date" else now
+        reading = _CLOCK_READINGS[name]
+        return now.converted(partial(_read_clock, reading)) if reading else now
 
     def _membership(self, expression: InList) -> Term:
         source = expression.values
@@ -558,7 +568,7 @@ class Binder:
                 left, right = map(self._compared, sides := _without_difference(*args))
             if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
                 # The rewritten sum would wrap around midnight.
-                raise TypeMismatchError("times can be subtracted only in PostgreSQL's dialect")
+                raise TypeMismatchError("times can be subtracted only in an SQL statement")
             comparison = self._comparison(op, left, right, expression)
             if (ranged := self._as_range(comparison, first)) is not comparison or sides[0] is not args[0]:
                 return ranged
@@ -619,7 +629,11 @@ class Binder:
         trial = copy(self)
         trial.slots, trial._draws = [], []
         bound = trial._bind(expression)
-        if isinstance(bound, _Untyped) and bound.source is expression and type(bound.value) in _ADAPTING:
+        if (
+            isinstance(bound, _Untyped)
+            and bound.source is expression
+            and (type(bound.value) in _ADAPTING or is_untyped_list(bound.value))
+        ):
             return TypedOperand(expression, None, bound.value)
         term = trial._as_term(bound, None)
         if isinstance(term, ColumnRef):
@@ -1077,9 +1091,9 @@ def _statement_time(now: Constant) -> Constant:
     return AssumedUtc.fromtimestamp(started_s, dt.UTC) if started_s else now
 
 
-def _date_of(moment: Constant) -> dt.date:
+def _read_clock(reading: Callable[[dt.datetime], Constant], moment: Constant) -> Constant:
     assert isinstance(moment, dt.datetime)
-    return moment.date()
+    return reading(moment)
 
 
 def _without_difference(left: Expr, right: Expr) -> tuple[Expr, Expr]:

@@ -25,6 +25,12 @@ def stored_check(schema: TableSchema, sql: str) -> str:
         return str(stored(binder.condition(tree, "CHECK")).value)
 
 
+def stored_key(schema: TableSchema, sql: str) -> str:
+    """Like `stored_check`, for an expression in the key of a unique index."""
+    with _binding(schema, sql) as (binder, tree):
+        return str(stored(scalar(binder.expression(tree)).node, "({})").value)
+
+
 def stored_default(schema: TableSchema, column: ColumnDef, sql: str) -> str:
     """Like `stored_check`, for the default of a column."""
     with _binding(schema, sql) as (binder, tree):

@@ -16,11 +16,12 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from crescando.errors import PostgresError, PredicateError, SqlError, StatementError, TypeMismatchError
-from crescando.expressions.binder.sql_calls import Converted, Lowered, TypedOperand
-from crescando.expressions.expression import Expr, Literal, Placeholder
+from crescando.expressions.binder.sql_calls import Converted, Lowered, TypedOperand, is_untyped_list
+from crescando.expressions.expression import Expr, InList, Literal, Placeholder
 from crescando.expressions.parameters import Rebind, Unbound, Value
 from crescando.expressions.translate import Translator
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.clock import LATER_CLOCKS
 from crescando.sql.constant import INT64_MAX, INT64_MIN, INTEGER_RANGE, Constant, Numeral, normalise
 from crescando.sql.dialects import EXPRESSION, POSTGRES
 from crescando.sql.postgres import inputs, oids, values
@@ -28,13 +29,14 @@ from crescando.sql.postgres.other_types import resolve_other_types
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import columns_of
 from crescando.sql.postgres.statement_binder import StatementBinder
-from crescando.sql.postgres.types import type_of
+from crescando.sql.postgres.types import BOOL, INT4, type_of
 from crescando.sql.tree import QUERIES, Node, Parsed, identifier
 
 _GRAMMAR = replace(POSTGRES, reserved=EXPRESSION.reserved, nesting_max=EXPRESSION.nesting_max)
 """A column named ``order`` needs no quotes."""
 
 _TABLE = "operands"
+_SESSION_WORDS = ("current_catalog", "current_role", "current_user", "session_user", "user")
 _TYPE_ERRORS = ("22", "42725", "42804", "42846", "42P18")
 """The prefixes of the SQLSTATEs that mean `TypeMismatchError`."""
 
@@ -65,7 +67,14 @@ class _Translation(NamedTuple):
             return value.exact if isinstance(value, Numeral) else Decimal(value)  # type: ignore[arg-type]
         if self.declared[index] or index not in self.inputs.parameters:
             return value
-        return inputs.parser(self.inputs.parameters[index].oid or oids.TEXT)(str(value))
+        oid = self.inputs.parameters[index].oid or oids.TEXT
+        if not isinstance(value, tuple):
+            return inputs.parser(oid)(str(value))
+        if oid not in oids.ELEMENTS:
+            raise PostgresError("42804", f"a list was passed for a parameter of type {oids.type_name(oid)}")
+        if not is_untyped_list(value):
+            raise Rebind
+        return [None if each is None else inputs.parser(oids.ELEMENTS[oid])(str(each)) for each in value]
 
 
 def parse(text: str) -> tuple[PostgresParser, Node]:
@@ -75,6 +84,9 @@ def parse(text: str) -> tuple[PostgresParser, Node]:
     tree = reader.expression()
     if reader.peek().kind != "end" or any(each.key in QUERIES for each in tree.walk()):
         raise reader.error()
+    for node in tree.walk():
+        if node.key == "function" and node.this in _SESSION_WORDS:  # Only a column can have such a name here.
+            node.key, node.args = "column", {"this": Node("identifier", node.start, this=node.this)}
     return reader, tree
 
 
@@ -111,6 +123,8 @@ def _translation(
     for node in tree.walk():
         if node.key == "placeholder" and (column := columns[node.value]):
             node.key, node.value, node.args = "column", None, {"this": identifier(column.name)}
+        elif node.key == "function" and node.this in LATER_CLOCKS:
+            node.args["this"] = "now"  # Their value would become a constant of the cached plan.
     table = TableSchema(_TABLE, tuple(filter(None, columns)), "")
     binder = StatementBinder(template, {_TABLE: table}, declared, len(declared))
     binder.collated = reader.collated
@@ -118,12 +132,17 @@ def _translation(
     binder.scope.add(_TABLE, columns_of(binder.schema_of(_TABLE)))
     value = binder.expression(tree)
     if target:
-        value = values.explicitly(value, type_of(ColumnDef("", target)))
+        value = values.explicitly(_castable(value, target), type_of(ColumnDef("", target)))
     if binder.plugin_types:  # No plan would notice that its definition has changed.
         name = next(iter(binder.plugin_types))
         raise PostgresError("0A000", f"function plug-in {name!r} needs an SQL statement in this expression")
     bound = values.range_checked(values.scalar(value)).node
     return _Translation(values.resolved(Node("paren", this=bound)), declared, binder.inputs)
+
+
+def _castable(value: values.Value, target: DataType) -> values.Value:
+    """Convert a Boolean to ``integer``, from which PostgreSQL can cast it to the other integer types."""
+    return values.explicitly(value, INT4) if value.type == BOOL and target.is_integer else value
 
 
 class _OperandTranslator(Translator):
@@ -148,7 +167,19 @@ class _OperandTranslator(Translator):
             return self._operands[int(node.name) - 1].expression
         if node.key == "placeholder":
             return self._parameter(node.value)
+        if node.key == "in" and (field := node.args.get("field")) and field.key == "placeholder":
+            return InList(self.expression(node.this), self._list(field.value))
         return super().expression(node)
+
+    def _list(self, index: int) -> tuple[Constant, ...] | Placeholder:
+        """Return the list of an IN. One that needs no parsing stays a parameter, so that its plan is kept."""
+        source = self._operands[index].expression
+        is_text = self._translation.inputs.parameters[index].name == "text"
+        if isinstance(source, Placeholder) and (is_text or isinstance(self._constants[index], Unbound)):
+            return source
+        self.is_reusable &= index not in self._varying
+        values = self._parameters[index]
+        return (None,) if values is None else tuple(map(normalise, values))
 
     def _parameter(self, index: int) -> Expr:
         """Return a parameter as a function of the one placeholder on which it depends, if there is one."""

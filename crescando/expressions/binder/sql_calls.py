@@ -97,6 +97,11 @@ def _as_timestamp(operand: TypedOperand) -> Expr:
     return operand.expression.engine_cast(DataType.TIMESTAMP_NTZ) if is_date else operand.expression
 
 
+def is_untyped_list(value: Value) -> bool:
+    """Return whether a constant is a list whose type depends on its use, like that of a string."""
+    return isinstance(value, tuple) and all(each is None or isinstance(each, str) for each in value)
+
+
 def has_backslash(pattern: object) -> bool:
     """Return whether a constant pattern needs an escape character, which prevents a range scan."""
     return isinstance(pattern, str) and "\\" in pattern
