@@ -1,4 +1,7 @@
-"""Reads 1 and 0 as Booleans, and ``x'00ff'`` as bytes, where PostgreSQL would report a mismatch of types."""
+"""Adapts constants where PostgreSQL would report a mismatch of types.
+
+1 and 0 become Booleans, ``x'00ff'`` becomes bytes, and a ``uuid`` parameter becomes a string or 16 bytes.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from crescando.datatypes.array_literals import mapped
 from crescando.errors import PostgresError
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.types import BOOL, BYTEA, Type
+from crescando.sql.postgres.types import BOOL, BYTEA, TEXT, Type
 from crescando.sql.postgres.values import Value, parameter
 from crescando.sql.tree import Node, literal
 
@@ -17,6 +21,8 @@ BIT_LITERAL = Type("bit")
 """The type of ``x'00ff'``. Any other bit string has a length."""
 
 BYTES_HINT = "For bytes, cast it to bytea."
+
+_UUID_HOLDERS = ("text", "varchar", "bytea")
 
 
 def hexadecimal(digits: str) -> Value:
@@ -32,6 +38,8 @@ def adapted(value: Value, kind: Type) -> Value:
     """Return a literal or parameter as a value of `kind` if it can stand for one, and otherwise unchanged."""
     if (value.type, kind) == (BIT_LITERAL, BYTEA):
         return Value(value.node, BYTEA)
+    if value.parameter and value.type.name == "uuid" and kind.name in _UUID_HOLDERS:
+        return _from_uuid(value, kind)
     if kind != BOOL or not value.type.is_integer:
         return value
     if (written := value.literal) and not written.sign and written.inspected(_is_flag):
@@ -43,9 +51,28 @@ def adapted(value: Value, kind: Type) -> Value:
 
 
 def adapted_operands(values: Sequence[Value], kinds: Sequence[Type] = (BOOL, BYTEA)) -> Sequence[Value]:
-    """Adapt the operands of an expression to the first of them that has one of `kinds`."""
+    """Adapt the operands of an expression to the first of them that has one of `kinds`, or holds UUIDs."""
     kind = next((each.type for each in values if each.type in kinds), None)
+    if not kind and any(each.parameter and each.type.name == "uuid" for each in values):
+        kind = next((each.type for each in values if each.type.name in _UUID_HOLDERS), None)
     return [adapted(each, kind) for each in values] if kind else values
+
+
+def _from_uuid(value: Value, kind: Type) -> Value:
+    assert value.parameter
+    if value.type.is_array != kind.is_array:
+        return value
+    (inputs, index), element = value.parameter, BYTEA if kind.name == "bytea" else TEXT
+    derived = inputs.derive(partial(_uuid_parameter, index, element))
+    return parameter(inputs, derived, element.array if kind.is_array else element)
+
+
+def _uuid_parameter(index: int, element: Type, parameters: list[Any], _session: object) -> Any:
+    def converted(uuid: str | None) -> str | bytes | None:
+        return bytes.fromhex(uuid.replace("-", "")) if uuid and element == BYTEA else uuid
+
+    value = parameters[index]
+    return mapped(converted, value) if isinstance(value, list) else converted(value)
 
 
 def _is_flag(digits: str) -> bool:

@@ -13,6 +13,7 @@ from crescando.engine.functions import FUNCTIONS
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, as_written, long_lists, meanings, operators, rows
 from crescando.sql.postgres.array_items import liftable_items
+from crescando.sql.postgres.loose_constants import adapted
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import select_list
 from crescando.sql.postgres.sets import unnested
@@ -34,6 +35,8 @@ def quantified(
 ) -> Value:
     """Bind the test. `operation` binds the operator for two values."""
     value, array = as_written.operands((value, array))
+    if array.type.name == "uuid" and value.type.category in ("string", "bytea"):
+        array = adapted(array, value.type.array)
     meaning = array.meaning
 
     def test_element(element: Value) -> Value:
