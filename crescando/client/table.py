@@ -67,7 +67,7 @@ from crescando.expressions.binder.template import (
     Template,
     group_columns,
 )
-from crescando.expressions.expression import data_type
+from crescando.expressions.expression import Expr, data_type
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
@@ -806,7 +806,8 @@ def _groups(
     n_keys = len(template.group_by)
     clauses = Clauses(having_of(having, names), orderings_of(order_by, names), offset, limit, n_keys)
     clauses.check(columns)
-    terms = [*(term for _, term in template.group_by), *(call.term for _, call in template.aggregates)]
+    terms: list[Expr | AggregateCall] = [term for _, term in template.group_by]
+    terms += [call for _, call in template.aggregates]
     return ResolvedStatement(template, with_frame_types(groups_answer(names, clauses), terms))
 
 

@@ -187,6 +187,7 @@ def test_frames_have_the_types_that_they_have_in_sql(store):
     assert table.select(outputs, "k = 1", order_by="s").to_pandas().dtypes.equals(expected.dtypes)
     groups = table.aggregate("k = 1", group_by=[col("d").extract("month")], q=agg.sum("p / 3"), n=agg.count())
     assert list(map(str, groups.to_pandas().dtypes)) == ["int64", "float64", "int64"]
+    assert table.aggregate(mean=agg.avg("k * 0.5")).to_pandas()["mean"].dtype == "float64"
 
 
 def test_set_converts_as_in_sql(store):

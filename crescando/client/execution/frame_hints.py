@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import Finish
+from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.expression import Call, Expr, sql_parts
 from crescando.schema import DataType
 
@@ -24,7 +25,7 @@ _PRESERVING = frozenset(
 """The operators whose result is inexact if an operand is."""
 
 
-def with_frame_types(finish: Finish[Answer], terms: Iterable[Expr | None]) -> Finish[Answer]:
+def with_frame_types(finish: Finish[Answer], terms: Iterable[Expr | AggregateCall]) -> Finish[Answer]:
     """Return `finish`, with the frame types of the answer's columns, which `terms` compute."""
     kinds = tuple(map(_frame_type, terms))
     if not any(kinds):
@@ -32,7 +33,10 @@ def with_frame_types(finish: Finish[Answer], terms: Iterable[Expr | None]) -> Fi
     return lambda outcome: replace(finish(outcome), _frame_types=kinds)
 
 
-def _frame_type(term: Expr | None) -> DataType | None:
+def _frame_type(term: Expr | AggregateCall | None) -> DataType | None:
+    if isinstance(term, AggregateCall):  # The mean of a stored wide decimal stays exact.
+        is_mean = term.function == "avg" and isinstance(term.term, Call)
+        return DataType.FLOAT64 if is_mean else _frame_type(term.term)
     if not isinstance(term, Call):
         return None
     name, _ = sql_parts(term.op)
