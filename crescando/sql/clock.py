@@ -29,7 +29,7 @@ class Clock(NamedTuple):
     def started(self) -> Clock:
         """Return the clock of a statement that starts now. Outside a transaction, it fixes both times."""
         now_s = time()
-        return Clock(self.start_s or now_s, self.zone, now_s, self.path)
+        return tuple.__new__(Clock, (self.start_s or now_s, self.zone, now_s, self.path))  # Saves a call.
 
     def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with this clock."""

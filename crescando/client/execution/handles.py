@@ -476,16 +476,16 @@ class WriteHandle(_WriteHandleBase[WriteResult], _Watched, gc=False, eq=False):
         return summarise(self._schema, outcomes, self._returning)
 
     def _first_attempt(self) -> SentOperation | None:
-        operation, *others = self._operations
+        operation = self._operations[0]
         sent = operation if type(operation) is SentOperation else getattr(operation, "flight", None)
-        return sent if type(sent) is SentOperation and not others else None
+        return sent if type(sent) is SentOperation and len(self._operations) == 1 else None
 
     def _peek(self) -> Any:
-        operation, *others = self._operations
-        if others or (outcome := operation.peek()) is None:
+        if len(self._operations) > 1 or (outcome := self._operations[0].peek()) is None:
             return PENDING
         self._mark_read()
-        return self._returned(self._summary((outcome,)))
+        result = self._summary((outcome,))
+        return self._returned(result) if result.rejected else result
 
     def _stable_steps(self) -> Steps[None]:
         try:

@@ -83,6 +83,8 @@ class SqlPlan:
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
     was_direct : bool
         Whether the latest execution completed at once, so that `answer_now` will probably succeed.
+    reads_clock : bool
+        Whether an execution may depend on the statement's `Clock`, which takes time to set.
     capped : SqlPlan or None
         If its result can be streamed, a twin that raises `LargeResultError` instead of returning more than
         a page; see `streaming`.
@@ -101,6 +103,7 @@ class SqlPlan:
     may_scan = False
     has_run = False
     was_direct = False
+    reads_clock = True
     capped: SqlPlan | None = None
     is_capped = False
     declined: tuple[str, ...] = ()

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
-from crescando.client.execution.handles import _Handle
+from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
 from crescando.common.signals import refuse_blocking
 from crescando.errors import (
@@ -40,7 +40,7 @@ from crescando.query.executor import (
 )
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.errors import classified
-from crescando.query.postgres.handles import Answered, Submitted, TranslatedHandle, driven
+from crescando.query.postgres.handles import Answered, SentWrite, Submitted, TranslatedHandle, driven
 from crescando.query.postgres.in_transaction import TransactionStatement
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Explain, Parameters
@@ -250,39 +250,42 @@ class PostgresExecutor:
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
-        self._keep_order()
+        if self._latest is not None:
+            self._keep_order()
         try:
-            return self._submit_text(text, params, planned_for)
+            if (command := command_of(text)) is not None:
+                return self._submit_command(command, text, params)
+            parameters, dispatcher = Parameters.of(text := requoted(text), params), self._executor.dispatcher
+            if planned_for is None and (known := self._repeated(text, parameters)) is not None:
+                try:
+                    if known.takes_values and not known.plan.reads_clock:
+                        clock, started = known.clock, known.submit(dispatcher, parameters)
+                    elif (answer := known.answer_now(dispatcher, parameters)) is not None:
+                        return Answered(dispatcher, answer)
+                    else:
+                        clock = known.clock.started()
+                        started = clock.run(known.submit, dispatcher, parameters)
+                except StatementError:
+                    started = None  # The long way checks the catalog, and quotes the statement.
+                if started is not None:
+                    statement = Submitted(dispatcher, text, parameters, None, clock)
+                    return self._follow(statement, known.translated, started)
+            clock = self._clock(text)
+            return clock.run(self._submit, Submitted(dispatcher, text, parameters, planned_for, clock))
         except PostgresError as error:
             raise self._classified(error, text) from None
 
-    def _submit_text(self, text: str, params: Params, planned_for: PlannedFor | None) -> Any:
+    def _submit_command(self, command: Control | SetClock | Setting, text: str, params: Params) -> Any:
         executor = self._executor
-        if isinstance(command := command_of(text), Control):
+        if isinstance(command, Control):
             if command.constraints:
                 return self._clock(text).run(executor.submit_control, command, params)
             return executor.submit_control(command, params)
         if isinstance(command, SetClock):
             self._translations.clocks.apply(executor.dispatcher, command)
-            return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
-        if command is not None:
-            if (shown := command.apply(executor.dispatcher)) is not None:
-                return Answered(executor.dispatcher, shown)
-            return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
-        parameters, dispatcher = Parameters.of(text := requoted(text), params), executor.dispatcher
-        if planned_for is None and (known := self._repeated(text, parameters)) is not None:
-            try:
-                if (answer := known.answer_now(dispatcher, parameters)) is not None:
-                    return Answered(dispatcher, answer)
-                clock = known.clock.started()
-                started = clock.run(known.submit, dispatcher, parameters)
-            except StatementError:
-                started = None  # The long way checks the catalog, and quotes the statement.
-            if started is not None:
-                statement = Submitted(dispatcher, text, parameters, None, clock)
-                return self._follow(statement, known.translated, started)
-        clock = self._clock(text)
-        return clock.run(self._submit, Submitted(dispatcher, text, parameters, planned_for, clock))
+        elif (shown := command.apply(executor.dispatcher)) is not None:
+            return Answered(executor.dispatcher, shown)
+        return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
 
     def _repeated(self, text: str, parameters: Parameters) -> Repeated | None:
         """Return the plan of a statement's latest execution, if that holds and nothing must run before."""
@@ -367,6 +370,10 @@ class PostgresExecutor:
 
     def _follow(self, statement: Submitted, translated: Translated, started: Any) -> Any:
         """Return the result or the handle of a statement."""
+        if isinstance(started, WriteHandle) and (sent := started._first_attempt()) is not None:
+            sending = SentWrite(statement.dispatcher, started, translated, statement, self._enqueue, sent)
+            sent.add_done_callback(sending)
+            return sending
         if not isinstance(started, _Handle):
             return presented(started, translated)
         handle = TranslatedHandle(statement.dispatcher, started, translated, statement, self._enqueue)

@@ -110,7 +110,8 @@ class TranslatedHandle(DelegatingHandle, Struct, eq=False):
             except TableChangedError:
                 if self._is_cancelled:
                     raise
-                self._restarted = self._restarted or self._statement.clock.run(self._enqueue, self._statement)
+                clock = self._statement.clock.started()
+                self._restarted = self._restarted or clock.run(self._enqueue, self._statement)
             else:
                 if isinstance(self._started, WriteHandle):
                     result = self._started._checked(result, True)
@@ -133,32 +134,42 @@ class TranslatedHandle(DelegatingHandle, Struct, eq=False):
 
 
 class SentWrite(DelegatingHandle, Struct, eq=False):
-    """A write of one operation. It needs the costly `driven` handle only if that operation fails."""
+    """A write of one operation. It needs the costly `driven` handle only if that operation fails.
+
+    It must be a callback of `_sent`. A bound method would be one more object for the garbage collector.
+    """
 
     _dispatcher: Dispatcher
-    _write: TranslatedHandle
+    _started: WriteHandle
+    _translated: Translated
+    _statement: Submitted
+    _enqueue: Callable[[Submitted], StatementHandle]
     _sent: Promise[Any]
-    _driven: StatementHandle | None = None
+    _driven: _DrivenWrite | None = None
 
     def __call__(self, sent: Promise[Any]) -> None:
-        """Proceed once the operation is done. A bound method would be another object for the collector."""
+        """Proceed without a waiter if the operation has failed."""
         if sent._error is not None:
-            _start_driving(self._write, self._after_failure())
+            self._after_failure().start()
 
-    def _after_failure(self) -> StatementHandle:
+    def _as_translated(self) -> TranslatedHandle:
+        return TranslatedHandle(
+            self._dispatcher, self._started, self._translated, self._statement, self._enqueue
+        )
+
+    def _after_failure(self) -> _DrivenWrite:
         with self._dispatcher.lock:  # A waiter can arrive before the callback.
-            self._driven = self._driven or _undriven(self._write)
+            self._driven = self._driven or _DrivenWrite(self._as_translated())
             return self._driven
 
-    def _current(self) -> TranslatedHandle | StatementHandle:
-        return self._after_failure() if self._sent.done() and self._sent.exception() else self._write
+    def _current(self) -> WriteHandle | _DrivenWrite:
+        return self._after_failure() if self._sent.done() and self._sent.exception() else self._started
 
     def _delegate(self) -> object:
-        return self._write
+        return self._driven or self._started
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> Any:
         self._dispatcher.check_process()
-        refuse_reentry()
         result = self._peek() if check and timeout_s is None else PENDING
         return DelegatingHandle.result(self, timeout_s, check=check) if result is PENDING else result
 
@@ -166,13 +177,17 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
         return self._sent
 
     def _peek(self) -> Any:
-        result = self._write._started._peek()
+        result = self._started._peek()
         has_rows = result is not PENDING and result.returned is not None
-        return presented(result, self._write._translated) if has_rows else result
+        return presented(result, self._translated) if has_rows else result
 
     def _steps(self) -> Steps[Any]:
         yield self._sent
-        return (yield from self._current()._steps())
+        last = self._after_failure() if self._sent.exception() else self._as_translated()
+        return (yield from last._steps())
+
+    def _unchecked_steps(self) -> Steps[Any]:
+        return presented((yield from DelegatingHandle._unchecked_steps(self)), self._translated)
 
     def done(self) -> bool:
         return self._sent.done() and self._current().done()
@@ -189,37 +204,27 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
 
 
 class _DrivenWrite(StatementHandle):
-    """A write whose steps `_drive` runs."""
+    """A write whose steps run without a waiter, after `start`."""
 
-    def __init__(self, write: TranslatedHandle, run: StatementRun, future: Future[Any]) -> None:
-        super().__init__(run, future)
-        self._write = write
+    def __init__(self, write: TranslatedHandle) -> None:
+        done: Future[Any] = Future()
+        done.set_running_or_notify_cancel()
+        super().__init__(StatementRun(write._dispatcher, 0.0), done)
+        self._write: TranslatedHandle = self._run.track(write)
+
+    def start(self) -> None:
+        self._dispatcher.unread.watch(self._future)
+        _drive(self._write._steps(), self._future)
 
     def _delegate(self) -> object:
         return self._write
 
 
-def driven(write: TranslatedHandle) -> SentWrite | StatementHandle:
+def driven(write: TranslatedHandle) -> StatementHandle:
     """Return a handle that proceeds without a waiter, as a write must."""
-    if isinstance(write._started, WriteHandle) and (sent := write._started._first_attempt()) is not None:
-        sending = SentWrite(write._dispatcher, write, sent)
-        sent.add_done_callback(sending)
-        return sending
-    _start_driving(write, handle := _undriven(write))
+    handle = _DrivenWrite(write)
+    handle.start()
     return handle
-
-
-def _undriven(write: TranslatedHandle) -> StatementHandle:
-    done: Future[Any] = Future()
-    done.set_running_or_notify_cancel()
-    run = StatementRun(write._dispatcher, 0.0)
-    run.track(write)
-    return _DrivenWrite(write, run, done)
-
-
-def _start_driving(write: TranslatedHandle, handle: StatementHandle) -> None:
-    write._dispatcher.unread.watch(handle._future)
-    _drive(write._steps(), handle._future)
 
 
 def _drive(steps: Steps[Any], done: Future[Any], _: object = None) -> None:

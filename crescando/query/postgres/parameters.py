@@ -25,7 +25,7 @@ from crescando.sql.postgres.fields import oid_of
 Explain = Callable[[PostgresError, int], None]
 """Adds the context to the error of a parameter, given its index."""
 
-_NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC)
+_NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC, oids.FLOAT8)
 _OIDS = {bool: oids.BOOL, float: oids.FLOAT8, bytes: oids.BYTEA, dt.date: oids.DATE}
 
 
@@ -157,8 +157,16 @@ def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:
         kinds = {max(kinds, key=_NUMBERS.index)}
     if len(kinds) > 1:
         raise PostgresError("42804", "a list parameter has values of different types; convert them to one")
-    element = kinds.pop() if kinds else 0
-    return element and oids.TYPES[element].array_oid, [value for _, value in items]
+    element, values = kinds.pop() if kinds else 0, [value for _, value in items]
+    if element == oids.FLOAT8:
+        values = [None if each is None else _float(each) for each in values]
+    return element and oids.TYPES[element].array_oid, values
+
+
+def _float(number: object) -> float:
+    """Convert an element of a list that has floats, and refuse one that is out of their range."""
+    converted: float = number if isinstance(number, float) else inputs.parser(oids.FLOAT8)(str(number))
+    return converted
 
 
 def _parsed(value: Any, oid: int) -> Any:

@@ -236,8 +236,9 @@ class WritePlan(RequestPlan):
         params, request, compute = self._execution(params)
         request = msgspec.structs.replace(request, is_atomic=True)
         flight = dispatcher.send_one(request, self, params)
-        if self.skips_duplicates or compute:
-            flight = SkippingFlight(flight, self.skips_duplicates)
+        if not (self.skips_duplicates or compute):
+            return WriteHandle(self._home, self.schema, request.shape.returning, (flight,))
+        flight = SkippingFlight(flight, self.skips_duplicates)
         return ComputedHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
 
     def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:

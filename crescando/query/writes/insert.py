@@ -38,7 +38,7 @@ from crescando.errors import (
 from crescando.expressions.binder.generated import generated_error
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.expressions.binder.template import Params, Template
-from crescando.expressions.expression import ColumnName
+from crescando.expressions.expression import ColumnName, Expr, Literal, Placeholder
 from crescando.expressions.parameters import NOW
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
@@ -106,6 +106,9 @@ class InsertPlan(WritePlan):
         self._shape = msgspec.structs.replace(shape, names=-1)  # Any schema change makes it stale.
         self._bound: BoundTerms = {}
         self._single = self._single_row() if len(self._rows) == 1 else None
+        cells = (cell for at in write.computed for cell in self._rows[at])
+        computes = any(isinstance(x, Expr) and not isinstance(x, Placeholder | Literal) for x in cells)
+        self.reads_clock = bool(computes or self.schema.has_rules or self._update or self._computed)
 
     def _single_row(self) -> SingleRow | None:
         cells = [DEFAULT if index is None else self._rows[0][index] for index in self._indexes]

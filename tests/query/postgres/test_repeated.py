@@ -85,3 +85,12 @@ def test_sets_with_nulls_and_large_integers_share_one_translation(store, monkeyp
     assert len(texts) == 1
     assert Counter(store.sql("SELECT * FROM u").rows()) == Counter(rows)
     assert store.sql_many("INSERT INTO u (a, b) VALUES (?, ?)", [(1, 2), ("3", 4.5)]) == 2
+
+
+@pytest.mark.parametrize("values", ["($1, now(), now())", "($1, now(), DEFAULT)", "($1, DEFAULT, DEFAULT)"])
+def test_each_execution_has_one_time_of_its_own(store, values):
+    default = "DEFAULT now()" if "DEFAULT" in values else ""
+    store.sql(f"CREATE TABLE stamps (id int PRIMARY KEY, a timestamptz {default}, b timestamptz {default})")
+    for key in range(5):
+        store.sql_nowait(f"INSERT INTO stamps VALUES {values}", (key,)).result()
+    assert store.sql("SELECT count(DISTINCT a), bool_and(a = b) FROM stamps").rows() == [(5, True)]

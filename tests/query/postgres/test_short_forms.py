@@ -1,11 +1,12 @@
 """Short forms that PostgreSQL lacks, and the places where a parameter is refused."""
 
 import datetime as dt
+from decimal import Decimal
 
 import pytest
 
 import crescando
-from crescando.errors import ReadFailedError, SqlError
+from crescando.errors import SqlError, TypeMismatchError
 
 
 @pytest.fixture(scope="module")
@@ -77,6 +78,11 @@ def test_a_table_can_be_filled_by_a_query_with_parameters(store):
 def test_a_parameter_beyond_the_last_year_is_refused(store):
     store.sql("CREATE TABLE events (at timestamp)")
     late = dt.datetime.max.replace(tzinfo=dt.timezone(dt.timedelta(hours=-5)))
-    with pytest.raises(ReadFailedError) as caught:
+    with pytest.raises(TypeMismatchError) as caught:
         store.sql("INSERT INTO events VALUES (?)", [late])
     assert caught.value.sqlstate == "22008"
+
+
+@pytest.mark.parametrize("values", [[1, 2.5], [2.5, None, Decimal(1)]])
+def test_a_list_can_mix_floats_with_other_numbers(store, values):
+    assert store.sql("SELECT id FROM t WHERE n IN ?", [values]).rows() == [(3,)]
