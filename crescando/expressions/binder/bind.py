@@ -51,16 +51,8 @@ from crescando.expressions.binder.intervals import (
     interval_of,
 )
 from crescando.expressions.binder.spelled import all_spellings, only_spelling, returns_form
-from crescando.expressions.binder.sql_calls import (
-    ESCAPING,
-    Converted,
-    Lowered,
-    TypedOperand,
-    guarded_pattern,
-    has_backslash,
-    is_untyped_list,
-    lowered,
-)
+from crescando.expressions.binder.sql_calls import ESCAPING, guarded_pattern, has_backslash, lowered
+from crescando.expressions.binder.sql_operands import Converted, Lowered, TypedOperand, is_untyped_list
 from crescando.expressions.binder.time_ranges import as_range
 from crescando.expressions.draws import DRAWS, new_seed
 from crescando.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part

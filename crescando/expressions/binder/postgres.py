@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from crescando.errors import PostgresError, PredicateError, SqlError, StatementError, TypeMismatchError
-from crescando.expressions.binder.sql_calls import Converted, Lowered, TypedOperand, is_untyped_list
+from crescando.expressions.binder.sql_operands import Converted, Lowered, TypedOperand, is_untyped_list
 from crescando.expressions.expression import Expr, InList, Literal, Placeholder
 from crescando.expressions.parameters import Rebind, Unbound, Value
 from crescando.expressions.translate import Translator

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.expressions.expression import Call, Expr, Literal, Placeholder, call, sql_parts
+from crescando.expressions.binder.sql_operands import Lowered, TypedOperand
+from crescando.expressions.expression import Call, Expr, call, sql_parts
 from crescando.expressions.interval import parts_of
-from crescando.expressions.parameters import Convert, Rebind, Slot, Value
+from crescando.expressions.parameters import Rebind, Slot
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Numeral
 
@@ -24,37 +25,6 @@ ESCAPING = "escaping "
 
 _ARITHMETIC = frozenset({"+", "-", "*", "%"})
 _CHOICES = frozenset({"case", "coalesce", "greatest", "least", "nullif"})
-
-
-class Converted(Expr):
-    """A constant whose value, and each later value of its parameter, passes through a function."""
-
-    __slots__ = ("convert", "source")
-
-    def __init__(self, source: Literal | Placeholder, convert: Convert) -> None:
-        self.source, self.convert = source, convert
-        self.depth = self.size = 1
-
-    def children(self) -> tuple[Expr, ...]:
-        return (self.source,)
-
-    def __repr__(self) -> str:
-        return repr(self.source)
-
-
-class TypedOperand(NamedTuple):
-    """An operand with its type as a `column`, or else a constant whose type depends on its use."""
-
-    expression: Expr
-    column: ColumnDef | None
-    value: Value = None
-
-
-class Lowered(NamedTuple):
-    """An expression of the engine's operators, and whether it holds for other values of the same types."""
-
-    expression: Expr
-    is_reusable: bool = True
 
 
 def lowered(sql_call: Call, operands: Sequence[TypedOperand]) -> Lowered:
@@ -95,11 +65,6 @@ def _is_container(column: ColumnDef) -> bool:
 def _as_timestamp(operand: TypedOperand) -> Expr:
     is_date = operand.column and operand.column.type is DataType.DATE
     return operand.expression.engine_cast(DataType.TIMESTAMP_NTZ) if is_date else operand.expression
-
-
-def is_untyped_list(value: Value) -> bool:
-    """Return whether a constant is a list whose type depends on its use, like that of a string."""
-    return isinstance(value, tuple) and all(each is None or isinstance(each, str) for each in value)
 
 
 def has_backslash(pattern: object) -> bool:
