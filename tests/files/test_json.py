@@ -28,7 +28,7 @@ FEATURE = '{"type":"Feature","id":7,"properties":{"id":"p","n":1},"geometry":{"c
         ('[["a","b"],[1,"x"],[2,"y"]]', {}, "a b", TWO, None),
         ('[1,"x"]\n[2,"y"]\n', {"names": ["a", "b"]}, "a b", TWO, None),
         ('[["a"],["b"]]', {}, "column1", [("a",), ("b",)], "--header"),
-        ("[null,1,2.5]", {}, "value", [(None,), (1.0,), (2.5,)], None),
+        ("[null,1,2.5]", {}, "value", [(1.0,), (2.5,), (None,)], None),
         ('{"a":1,\n"b":"x"}', {}, "a b", TWO[:1], None),
         ('{"a":1,"b":[]}', {}, "a b", [(1, "[]")], "one row"),
         ('{"ann":{"age":3}}', {}, "key age", [("ann", 3)], "--orient"),

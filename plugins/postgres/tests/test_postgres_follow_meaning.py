@@ -16,6 +16,7 @@ import crescando
 from benchmarks.dashboards.answers import are_same
 from crescando.backups.backup import backup, restore
 from crescando.errors import StatementError
+from crescando.expressions.expression import call, col
 from crescando.spec import ClusterSpec
 from crescando.sql.postgres import meanings
 from tests.scale import full_only, quick_cases, scaled
@@ -214,7 +215,9 @@ def test_local_tables_keep_code_points_and_writes_can_read_followed_ones(follow)
         connection.execute("DELETE FROM mine USING towns t WHERE t.name = mine.name AND t.name > 'e'")
         assert connection.execute("TABLE mine ORDER BY 1").fetchall() == [(1, "de Bilt"), (3, "DE BILT")]
     with pytest.raises(StatementError, match="cannot depend on a collation"):
-        pair.store.table("mine").update(None, "name = collated_upper(name, 'icu:en')").result()
+        pair.store.table("mine").update(
+            None, {"name": call("collated_upper", col("name"), "icu:en")}
+        ).result()
     pair.stop()
     unfollow(pair.store, pair.source.url, "p")
     with psycopg.connect(pair.server.url, autocommit=True) as connection:
