@@ -22,6 +22,7 @@ from crescando.client.table import Table
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, ConflictError
 from crescando.expressions.expression import col
+from crescando.expressions.parser import parse_where
 from crescando.mirror.changes import Changes, KeyedChanges
 from crescando.mirror.link import WHAT, Link
 from crescando.mirror.writes import Convert, Writes
@@ -137,7 +138,7 @@ class HiddenCopy:
         Raises `StatementError` before any row is loaded if storage cannot evaluate their conditions.
         """
         conditions = [f"({_condition_of(each)})" for each in views]
-        where = f"({' OR '.join(conditions)}) IS NOT TRUE" if conditions else None
+        where = parse_where(f"({' OR '.join(conditions)}) IS NOT TRUE") if conditions else None
         change = SchemaChange(self._link.dispatcher, TIMEOUT_S_MAX - 1, WHAT)
         name, names = self.schema.name, self.schema.column_names
         with change.pin([name]) as pinned:

@@ -19,7 +19,7 @@ import numpy as np
 
 from crescando.demo.workload import TIME_FORMAT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError, RowsRejectedError
-from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal
+from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, sql_parts
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
@@ -88,10 +88,11 @@ def sql(expression: object, values: list[Any]) -> str:
             return f"(NOT {sql(expression.args[0], values)})"
         case Call(op="is_null"):
             return f"({sql(expression.args[0], values)} IS NULL)"
-        case Call(op="coalesce"):
+        case Call() if sql_parts(expression.op)[0] == "coalesce":
             return f"coalesce({', '.join(sql(arg, values) for arg in expression.args)})"
         case Call():
-            op = {"div": "/", "and": "AND", "or": "OR"}.get(expression.op, expression.op)
+            name, _ = sql_parts(expression.op)
+            op = {"div": "/", "and": "AND", "or": "OR"}.get(name, name)
             return "(" + f" {op} ".join(sql(arg, values) for arg in expression.args) + ")"
         case Expr():
             raise TypeError(f"the stand-in does not know {expression!r}")

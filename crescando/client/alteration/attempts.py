@@ -235,7 +235,7 @@ class SchemaChange:
         pinned: Pinned,
         table: str,
         outputs: Sequence[Expr],
-        where: Expr | str | None = None,
+        where: Expr | None = None,
         *,
         in_stored_order: bool = False,
     ) -> Iterator[tuple[Column, ...]]:
