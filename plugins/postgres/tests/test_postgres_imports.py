@@ -18,7 +18,7 @@ SERVICES = (
     "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "
     "nodes.server.systemd query.usage runtime.interpreter transactions.locks.load_locks "
     "client.locks.listing client.locks.table locking.messages locking.queues types "
-    "client.execution.default_values client.execution.sql_types warming common.logs "
+    "client.execution.copied_rows client.execution.sql_types warming common.logs "
     "certificates cluster.served client.locks.questions common.text"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}

@@ -23,9 +23,7 @@ from crescando import (
     WriteHandle,
     errors,
 )
-from crescando.client.execution.default_values import default_values
-from crescando.client.execution.inserts import submit_rows
-from crescando.engine.statement.shape import Kind
+from crescando.client.execution.copied_rows import default_values, insert_copied
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
@@ -270,18 +268,7 @@ class CopyIn:
         """Insert the held rows in one statement, so that they may reference each other in any order."""
         rows, table = pa.concat_tables(self._held), transaction.table(self._table.name)
         try:
-            # COPY stores the supplied values of identity columns, even if they are GENERATED ALWAYS.
-            self._complete(
-                submit_rows(
-                    transaction._dispatcher,
-                    Kind.INSERT,
-                    table.name,
-                    rows,
-                    False,
-                    None,
-                    overrides_identity=True,
-                )
-            )
+            self._complete(insert_copied(transaction._dispatcher, table.name, rows))
         except errors.StatementError, errors.RowsRejectedError:
             self._require_same_columns(table.schema)
             raise

@@ -6,7 +6,6 @@ from typing import Any
 
 import crescando
 from crescando.catalog.namespaces import ON_COMMIT
-from crescando.client.table import Table
 from crescando.sql.bound import Bound
 from crescando.sql.search_path import SearchPath
 from crescando.sql.tree import Node, Parsed
@@ -20,7 +19,7 @@ async def after_commit(store: crescando.Session, path: SearchPath) -> None:
             dropping: Any = store.sql_runner().run_or_submit(_drop_statement(table.name), (), {})
             await dropping
         elif (ON_COMMIT, "delete rows") in table.options:
-            await Table(store._dispatcher, table.name).delete(None)
+            await crescando.Table(store._dispatcher, table.name).delete(None)
 
 
 def _drop_statement(stored_name: str) -> Bound:
