@@ -16,6 +16,14 @@ def until(condition):
     clusters.until(condition, "the condition of the test")
 
 
+def read_proc(path):
+    """Return a file of a thread or process, or nothing if that has ended since it was listed."""
+    try:
+        return path.read_bytes()
+    except FileNotFoundError, ProcessLookupError:
+        return b""
+
+
 class Command:
     """A running server, with the attributes of a `ServerThread` that clients need."""
 
@@ -35,8 +43,8 @@ class Command:
 
     def workers(self):
         threads = Path(f"/proc/{self.process.pid}/task").iterdir()
-        children = [int(pid) for each in threads for pid in (each / "children").read_text().split()]
-        return [pid for pid in children if b"processes.worker" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+        children = [int(pid) for each in threads for pid in read_proc(each / "children").split()]
+        return [pid for pid in children if b"processes.worker" in read_proc(Path(f"/proc/{pid}/cmdline"))]
 
     def worker_of(self, connection):
         """Return the process that has the other end of a connection."""
