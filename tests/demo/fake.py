@@ -26,6 +26,8 @@ from crescando.types import RING_MAX, KeyRange, ProcessId
 N_ARCS = 4
 SMALL = "BETWEEN -32768 AND 32767"
 INSTANTS = ("time_hour", "departs")
+POSITION_OF_FAULTS = 2_000
+"""Wrong positions are planted after this one, when every session has begun."""
 
 
 @dataclass
@@ -39,6 +41,7 @@ class Faults:
     """Answers of at least two rows that lack their last."""
     wrong_counts: int = 0
     doubled_positions: int = 0
+    """Reads that have the position of the read before them."""
     swapped_positions: int = 0
     """Writes whose position lies below the one before them."""
     swapped_reads: int = 0
@@ -197,7 +200,7 @@ class FakeTable:
     def _read(self, names: tuple[str, ...], outputs: str, where: Any, params: Any) -> FakeHandle:
         text, values = where_of(where, params)
         with self._store.lock:
-            position = self._store.next_position(is_write=False)
+            position = self._store.next_read_position()
             rows = self._store.run(f"SELECT {outputs} FROM flights WHERE {text}", values).fetchall()
         if self._faults.take("reads_lost"):
             return FakeHandle(self._store, ReadLostError("the owner died"))
@@ -219,7 +222,7 @@ class FakeTable:
                     checks.append("coalesce(arr_delay = 0, 0)")
         fails = " OR ".join(checks)
         with self._store.lock:
-            position = self._store.next_position(is_write=True)
+            position = self._store.next_position()
             count = f"SELECT count(*) FROM flights WHERE ({text}) AND ({fails})"
             (rejected,) = self._store.run(count, [*values, *checked]).fetchone()
             self._store.run("SAVEPOINT here")
@@ -233,7 +236,7 @@ class FakeTable:
     def delete(self, where: Any, params: Any = ()) -> FakeHandle:
         text, values = where_of(where, params)
         with self._store.lock:
-            position = self._store.next_position(is_write=True)
+            position = self._store.next_position()
             affected = self._store.run(f"DELETE FROM flights WHERE {text}", values).rowcount
         return self._written(position, affected, 0)
 
@@ -251,7 +254,7 @@ class FakeTable:
             tuples = [tuple(plain(row[name]) for name in names) for row in rows]
         text = f"{verb} INTO flights VALUES ({', '.join('?' * len(names))})"
         with self._store.lock:
-            position = self._store.next_position(is_write=True)
+            position = self._store.next_position()
             is_lost = len(tuples) < 10 and self._faults.take("lost_inserts")
             self._store.run("SAVEPOINT here")
             added = [] if is_lost else [self._store.run(text, row).rowcount for row in tuples]
@@ -268,6 +271,9 @@ class FakeTable:
             return FakeHandle(self._store, LostError("every owner is gone"))
         if self._store.is_working and self._faults.take("wrong_counts"):
             affected += 1
+        # Only a write that succeeds reports its position.
+        if position > POSITION_OF_FAULTS and self._faults.take("swapped_positions"):
+            position -= 1_001
         return FakeHandle(
             self._store,
             SimpleNamespace(position=position, affected=affected, positions=(position,)),
@@ -354,6 +360,7 @@ class FakeStore:
         self.cluster = FakeCluster(self)
         self._gates = {int(operations * share) for share in (0.5, 0.8)}
         self._position = 0
+        self._read_position = 0
         self._n_taken = 0
         self._connection = sqlite3.connect(":memory:", check_same_thread=False, isolation_level=None)
 
@@ -379,15 +386,17 @@ class FakeStore:
         with self.lock:
             return self._connection.execute(text, tuple(values))
 
-    def next_position(self, *, is_write: bool) -> int:
+    def next_position(self) -> int:
         self._position += 10
-        is_amid = self._position > 2_000
-        if is_amid and self.faults.take("doubled_positions"):
-            return self._position - 10
-        if is_amid and is_write and self.faults.take("swapped_positions"):
-            return self._position - 1_001
-        if is_amid and not is_write and self.faults.take("swapped_reads"):
-            return self._position - 1_001
+        return self._position
+
+    def next_read_position(self) -> int:
+        previous, self._read_position = self._read_position, self.next_position()
+        if self._position > POSITION_OF_FAULTS:
+            if self.faults.take("doubled_positions"):
+                return previous
+            if self.faults.take("swapped_reads"):
+                return self._position - 1_001
         return self._position
 
     def taken(self) -> None:
