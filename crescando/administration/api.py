@@ -18,7 +18,7 @@ from crescando.administration.worker import Worker
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, outage_limit_s
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Mutex
 from crescando.composition.naming import ProcessName
@@ -61,7 +61,9 @@ class Administration:
         self, connect: Callable[[str], LoopBackend], *, timeout_s: float = TIMEOUT_S_DEFAULT
     ) -> None:
         self._connect = connect
-        self._timeout_s = timeout_s
+        self._handle_timeout_s = timeout_s
+        self._timeout_s = outage_limit_s(timeout_s)
+        """The limit of a short request, which has one even by default."""
         self._opening = Mutex()  # Guards the creation of the client.
         self._dispatcher: Dispatcher | None = None
         self._client: LoopBackend | None = None
@@ -399,7 +401,9 @@ class Administration:
                         "the administration client was expelled from the cluster; retry the request"
                     )
                 self._client = self._connect(CLIENT_NAME)
-                self._dispatcher = Dispatcher(self._client, self._timeout_s)
+                self._dispatcher = Dispatcher(
+                    self._client, self._client.session_timeout(self._handle_timeout_s)
+                )
             assert self._dispatcher is not None
             return self._dispatcher
 

@@ -202,9 +202,9 @@ class ClientDriver:
         """The number of data operations that have no result."""
         return len(self._operations)
 
-    def idle_timeout(self, seconds: float) -> float:
-        """Return the timeout unchanged, since an embedded store has no network."""
-        return seconds
+    def session_timeout(self, timeout_s: float) -> float:
+        """Return the timeout unchanged, since an embedded store cannot become unreachable."""
+        return timeout_s
 
     def is_silent(self, process: ProcessId) -> bool:
         """Return whether a storage process has not responded for so long that another should be asked."""

@@ -21,7 +21,7 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
-from crescando.client.futures.waiting import IdleTimeout
+from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.client.locks.table import LOST
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
@@ -137,9 +137,11 @@ class ReconnectingBackend(LoopBackend):
         core = self.core
         return core.is_joined and bool(core.reachable) and not (core.is_closed or core.is_disowned)
 
-    def idle_timeout(self, seconds: float) -> float:
-        """See `Backend.idle_timeout`."""
-        return IdleTimeout.of(seconds, lambda: self.core.suspicions.transfer_s)
+    def session_timeout(self, timeout_s: float) -> float:
+        """See `Backend.session_timeout`."""
+        if not isinstance(timeout_s, DefaultTimeout):
+            return timeout_s
+        return DefaultTimeout.of(lambda: self._loop.scheduler.now_s() - self.core.responded_s)
 
     # Holding and sending.
 
@@ -168,7 +170,7 @@ class ReconnectingBackend(LoopBackend):
 
     def _deadline_s(self) -> float:
         # Slightly early, so that a wait with the default timeout reports "no" rather than "unknown".
-        return self._loop.scheduler.now_s() + max(HOLD_S_MIN, self.timeout_s - 3 * TICK_S)
+        return self._loop.scheduler.now_s() + max(HOLD_S_MIN, outage_limit_s(self.timeout_s) - 3 * TICK_S)
 
     def _send(self, work: _Work) -> None:
         if isinstance(work, _Control):
@@ -362,7 +364,7 @@ class ReconnectingBackend(LoopBackend):
         self._draining[core] = self._pump
         self._absences, self._is_successor = 0, True
         successor = self._make_core()
-        successor.suspicions.transfer_s = core.suspicions.transfer_s
+        successor.router_heard_s = core.router_heard_s
         if self._uses_manager:
             successor.locks = LockSession(self.locks)
         self.core = successor

@@ -8,6 +8,7 @@ from functools import cached_property, partial
 from crescando.backend.config import POLL_INTERVAL_S
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import fail, resolve
+from crescando.client.futures.waiting import outage_limit_s
 from crescando.common.scopes import covers
 from crescando.common.threads import Future
 from crescando.errors import DeadlineError, NoQuorumError
@@ -105,7 +106,7 @@ class SampleRequests(OutOfBandRequests):
     def _continue_later(self, fetch: _Fetch) -> None:
         agenda = self._loop.scheduler
         waited_s = agenda.now_s() - fetch.begin_s
-        if waited_s < max(self.timeout_s, TIMEOUT_S_MIN) and self._pump.is_running:
+        if waited_s < max(outage_limit_s(self.timeout_s), TIMEOUT_S_MIN) and self._pump.is_running:
             pause_s = max(POLL_INTERVAL_S, waited_s / 4)
             agenda.call_at(agenda.now_s() + pause_s, partial(self._find_replicas, fetch))
             return

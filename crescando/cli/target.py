@@ -11,11 +11,10 @@ from typing import Any
 
 import crescando
 from crescando.cli.clusters import seconds
-from crescando.client.futures.waiting import checked_timeout
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.errors import CrescandoError, SpecError
 
 MEMORY = ":memory:"
-TIMEOUT_S = 300.0
 _URL_OPTIONS = (
     ("tls", "PATH", "certs", "the client's credentials file or its directory"),
     ("client", "NAME", "app", "the client name, if --tls is a directory"),
@@ -42,8 +41,7 @@ def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> Non
         "--timeout",
         type=seconds,
         metavar="SECONDS",
-        default=TIMEOUT_S,
-        help=f"seconds to wait for each operation (default: {TIMEOUT_S:g})",
+        help="seconds to wait for each operation (default: as long as the store responds)",
     )
 
 
@@ -67,7 +65,7 @@ def open_target(
     """
     from crescando.cluster.commands import open_directory
 
-    target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S)
+    target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S_DEFAULT)
     options: dict[str, Any] = {"timeout_s": timeout_s, "atomic_statements": atomic_statements}
     for name, _, default, _ in _URL_OPTIONS:
         if "://" not in target and getattr(args, name) != default:

@@ -107,7 +107,7 @@ class Cluster(Administration):
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())
             self._team = HelperPool(spec.scan_threads)  # Threads that share a scan.
-            undo.callback(self._team.close, timeout_s)
+            undo.callback(self._team.close, self._timeout_s)
             make_engine = partial(
                 components.make_engine, self._team, durable=path is not None, reuse=spec.reuse
             )
@@ -125,11 +125,11 @@ class Cluster(Administration):
                 self.path = disk.root
             self._assembly = Assembly(spec) if stored is None else stored.assembly
             self._loop = LoopThread("crescando")
-            undo.callback(self._loop.stop, timeout_s)
+            undo.callback(self._loop.stop, self._timeout_s)
             self._inner_transport = components.make_embedded_transport(self._loop)
             self._transport = JointTransport(self._inner_transport)  # `serve` adds a network transport.
             self._scanner = ScanThreads(1)  # It scans with `_team`.
-            undo.callback(self._scanner.close, timeout_s)
+            undo.callback(self._scanner.close, self._timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner, self._team)
             self._readers = self._processes.readers
             if spec.routers == spec.storages == 1:
@@ -526,7 +526,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     labels: Mapping[str, Mapping[str, str]] | None = None,
     spec: ClusterSpec | None = None,
     seed: int | None = None,
-    timeout_s: float = 30.0,
+    timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = True,
     reuse: bool | None = None,
     shared: bool = False,
@@ -556,7 +556,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     seed : int, optional
         Seed for election jitter.
     timeout_s : float
-        Default timeout of the store's calls, in seconds.
+        Default timeout of the store's calls, in seconds. Without it, they have no deadline.
     atomic_statements : bool
         Whether a write that fails on one row changes nothing. With False, a write outside a transaction
         skips the rows on which it fails, unless its table has constraints.

@@ -564,8 +564,8 @@ def connect(
     connect_s : float
         Timeout for discovering the cluster, in seconds.
     timeout_s : float
-        Default timeout of the store's calls, in seconds. Unless it is given, the time during which large
-        messages are in transit does not count.
+        Default timeout of the store's calls, in seconds. Without it, a call fails only if the cluster
+        does not respond for 30 seconds.
     atomic_statements : bool
         Whether a write that fails on one row changes nothing. With False, a write outside a transaction
         skips the rows on which it fails, unless its table has constraints.

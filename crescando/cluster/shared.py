@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Protocol
 
 from crescando.backend.pausing import PausingBackend
+from crescando.client.futures.waiting import outage_limit_s
 from crescando.cluster.handover import POLL_S, Phase, Stage, State
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.remote import RemoteCluster, parse_url
@@ -140,7 +141,7 @@ class Participant:
             self._locks.close()
 
     def _connect(self) -> SharedCluster | None:
-        patience_s, cause = max(self.timeout_s, JOIN_S), None
+        patience_s, cause = max(outage_limit_s(self.timeout_s), JOIN_S), None
         deadline_s = time.monotonic() + patience_s
         while time.monotonic() < deadline_s:
             self._attachment = self._attach()

@@ -31,7 +31,7 @@ from crescando.client.execution.params import detached
 from crescando.client.execution.sql_types import JustFetched
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
 from crescando.common.signals import refuse_blocking
@@ -392,7 +392,7 @@ class Executor:
             if not run.is_ddl and (run.dispatcher.home is not run.dispatcher or not run.may_change):
                 raise run.expired() from None
             raise DeadlineError(
-                f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "
+                f"the statement did not complete {within(run.timeout_s)} and was cancelled; "
                 "a write that was already sent may still take effect"
             ) from None
         except KeyboardInterrupt:

@@ -35,7 +35,7 @@ from crescando.client.execution.subsessions import (
     refuse_change,
 )
 from crescando.client.futures.procedures import cleanups, run_procedure
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, IdleTimeout, block_all, checked_timeout
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.common.clock import time
@@ -138,10 +138,7 @@ class Session:
         atomic_statements: bool = True,
         read_only: bool = False,
     ) -> None:
-        backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
-        # Compared by identity, since an explicit timeout of the same length must keep running.
-        if backend.timeout_s is TIMEOUT_S_DEFAULT or isinstance(timeout_s, IdleTimeout):
-            backend.timeout_s = backend.idle_timeout(TIMEOUT_S_DEFAULT)
+        backend.timeout_s = backend.session_timeout(checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
         dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
         dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async
+from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async, within
 from crescando.client.locks.deadlocks import LastingDeadlockError
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
@@ -102,7 +102,7 @@ class RetryPolicy:
 
     def _deadline_error(self) -> DeadlineError:
         error = DeadlineError(
-            f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
+            f"the transaction did not commit {within(self._timeout_s)} (conflicts: {self._n_conflicts}) "
             f"and was rolled back; {self._advice}"
         )
         error.applied = "no"

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from crescando.client.futures import workers
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.client.futures.waiting import OUTAGE_S, TIMEOUT_S_DEFAULT
 from crescando.engine.scan import ScanEngine
 from crescando.errors import DeadlineError, OperationError, PredicateError, ReadLostError, UnknownTableError
 from crescando.protocol.pins import ReleasePin
@@ -345,8 +345,8 @@ def labels(n):
 def test_default_timeouts_outlast_a_transfer_that_is_sent_once(
     new_site, monkeypatch, n, bytes_per_s, default_s
 ):
-    monkeypatch.setattr("crescando.session.store.TIMEOUT_S_DEFAULT", default_s)
-    site = new_site(storages=3, timeout_s=default_s)
+    monkeypatch.setattr("crescando.client.futures.waiting.OUTAGE_S", default_s)
+    site = new_site(storages=3)
     me = site.backend.core.me
     site.sql("CREATE TABLE labels (id BIGINT PRIMARY KEY, code TEXT)")
     link, table = site.world.network.throttle(["app"], bytes_per_s), site.store.table("labels")
@@ -370,13 +370,51 @@ def test_default_timeouts_outlast_a_transfer_that_is_sent_once(
         site.sql("SELECT * FROM labels", timeout_s=3)
 
 
-def test_default_timeout_expires_without_progress(new_site):
+def blocking_or_awaited(site, statement, is_awaited):
+    async def awaited():
+        return await site.store.sql_nowait(statement)
+
+    return site.run(awaited()) if is_awaited else site.sql(statement)
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+@pytest.mark.parametrize("role", ["storage", "router"])
+def test_a_call_fails_after_30_seconds_without_a_response(new_site, role, is_awaited):
     site = new_site()
-    site.cut_off(*site.world.alive("storage"))
+    site.cut_off(*site.world.alive(role))
     began_s = site.now_s()
-    with pytest.raises(DeadlineError):
-        site.sql(REPORT)
-    assert site.now_s() - began_s < TIMEOUT_S_DEFAULT + 1
+    with pytest.raises(DeadlineError, match="after 30 s without a response from the cluster"):
+        blocking_or_awaited(site, REPORT, is_awaited)
+    assert OUTAGE_S - 1 < site.now_s() - began_s < OUTAGE_S + 3
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_a_call_has_no_deadline_while_the_cluster_responds(new_site, is_awaited):
+    site = new_site(storages=3)
+    site.world.cycle_s = (OUTAGE_S + 10, OUTAGE_S + 10)
+    began_s = site.now_s()
+    assert blocking_or_awaited(site, "UPDATE flights SET visits = visits + 1", is_awaited).affected == 40
+    assert site.now_s() - began_s > OUTAGE_S
+
+
+@pytest.mark.parametrize("isolation", ["snapshot", pytest.param("basic", marks=full_only)])
+def test_a_slow_scan_completes_outside_the_log(new_site, isolation):
+    site = new_site(storages=3)
+    site.world.cycle_s = (OUTAGE_S + 10, OUTAGE_S + 10)
+    assert site.call(lambda: site.flights.count("delay >= 0", isolation=isolation)) == 40
+
+
+def test_a_wait_for_a_lock_has_no_deadline(new_site):
+    site = new_site(storages=3)
+    holder = site.call(lambda: site.store.subsession().begin(locks=True))
+    waiter = site.call(lambda: site.store.subsession().begin(locks=True))
+    visit = "UPDATE flights SET visits = visits + 1 WHERE id = 1 RETURNING visits"
+    site.call(lambda: holder.sql(visit))
+    waiting = site.backend.loop.run_blocking(lambda: waiter.sql(visit).rows())
+    site.pass_time(OUTAGE_S + 10)
+    assert not waiting.done()
+    site.call(holder.commit)
+    assert site.finish(waiting) == [(2,)]
 
 
 MISSING = [

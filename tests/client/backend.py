@@ -16,6 +16,7 @@ from typing import Any
 
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import outage_limit_s
 from crescando.engine.base import Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.ranges import intersect
@@ -191,8 +192,8 @@ class EngineBackend:
     def catalog(self) -> Mapping[str, TableSchema]:
         return self.heard
 
-    def idle_timeout(self, seconds: float) -> float:
-        return seconds
+    def session_timeout(self, timeout_s: float) -> float:
+        return outage_limit_s(timeout_s)  # A test that leaves a request unanswered must end.
 
     def outage(self) -> None:
         return None

@@ -30,6 +30,7 @@ from crescando.client.futures.waiting import (
     result_steps,
     timeout_error,
     wait,
+    within,
 )
 from crescando.client.locks.table import LockTable
 from crescando.common.threads import Future
@@ -114,7 +115,7 @@ class SchemaChange:
             if self._is_submitted:
                 raise timeout_error(self._what, self._timeout_s) from None
             expired = DeadlineError(
-                f"{self._what} did not complete within {self._timeout_s:g} s and had no effect{obstacle}; "
+                f"{self._what} did not complete {within(self._timeout_s)} and had no effect{obstacle}; "
                 "retry with a longer timeout"
             )
             expired.applied = "no"

@@ -17,7 +17,7 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, completion_steps, wait
+from crescando.client.futures.waiting import OUTAGE_S, Deadline, completion_steps, outage_limit_s, wait
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.engine import guard
@@ -47,16 +47,13 @@ from crescando.protocol.pins import (
 from crescando.protocol.requests import Request
 from crescando.types import ProcessId
 
-REPLICA_TIMEOUT_S = 10.0
-"""How long to wait for one replica before trying another, not counting transfers."""
-
 RETRY_S = 0.05
 """Pause before retrying replicas that were unreachable or busy."""
 
 BUFFER_BYTES = 64 << 20
 """A sub-range of up to this size is held back until it is complete, so that any replica can take it over."""
 
-GIVE_UP_S = TIMEOUT_S_DEFAULT
+GIVE_UP_S = OUTAGE_S
 """How long a stream tries replicas that are all unreachable, whatever its timeout."""
 
 
@@ -209,8 +206,9 @@ class PartReader:
             if reply.kind == "busy" and self._yielded.n_rows and deadline.left_s():
                 time.sleep(RETRY_S)  # Another replica would have to repeat those rows.
             elif reply.kind != "restarted":
-                if self._is_stream and reply.kind != "busy":
-                    trying = trying or Deadline(min(GIVE_UP_S, deadline.left_s()))
+                if trying is None and reply.kind != "busy":
+                    limit_s = outage_limit_s(deadline.left_s())
+                    trying = Deadline(min(GIVE_UP_S, limit_s) if self._is_stream else limit_s)
                 self._fail_over(reply, trying or deadline)
             if reply.kind == "restarted" or self._owners[0] != owner:
                 self._offset, self._number = 0, self._number + 1
@@ -251,12 +249,10 @@ class PartReader:
         """Wait for a page; return False at the deadline, or once another replica is the better choice."""
         backend = self._dispatcher.backend
         others = [each for each in self._owners[1:] if each not in self._gone]
-        may_be_slow = self._is_stream or self._yielded.n_rows or not others
-        patience = Deadline(backend.idle_timeout(REPLICA_TIMEOUT_S))
         while not is_done_within(fetched, min(deadline.left_s(), RETRY_S)):
             self._check_query()
             is_stranded = backend.is_silent(self._owners[0]) and not all(map(backend.is_silent, others))
-            if is_stranded or not deadline.left_s() or not (may_be_slow or patience.left_s()):
+            if is_stranded or not deadline.left_s():
                 return False
             keep_alive(self._dispatcher, self._ticket)
         return True

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import (
-    REPLICA_TIMEOUT_S,
     PartReader,
     empty_answer,
     is_done_within,
@@ -66,6 +65,9 @@ if TYPE_CHECKING:
     from crescando.expressions.binder.arguments import Columns, Where
 
 T = TypeVar("T")
+
+RENEWAL_WAIT_S = 10.0
+"""How long a renewal waits for a replica."""
 
 LEASE_S_DEFAULT = 600.0
 
@@ -162,7 +164,7 @@ class Pinned:
         """
         lease_s = self.ticket.lease_s if lease_s is None else checked_lease(lease_s)
         renew = RenewPin(self.ticket.pin, lease_s)
-        answers = _broadcast(self._dispatcher, self.ticket.holders, renew, timeout_s, REPLICA_TIMEOUT_S)
+        answers = _broadcast(self._dispatcher, self.ticket.holders, renew, timeout_s, RENEWAL_WAIT_S)
         holders = {process for process, answer in answers.items() if isinstance(answer, PinHeld)}
         if not all(
             holders.intersection(key_range.owners) for ranges in self._ranges.values() for key_range in ranges

@@ -26,7 +26,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.room import array_bytes
 from crescando.client.data.spool import Spool
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, Deadline
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Deadline, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
 from crescando.common.scopes import covers, merged
@@ -171,7 +171,7 @@ class SnapshotPages:
         if outer is not None:
             outer.check()
         if not deadline.left_s():
-            error = DeadlineError(f"the next page of the result did not arrive within {self._timeout_s:g} s")
+            error = DeadlineError(f"the next page of the result did not arrive {within(self._timeout_s)}")
             error.applied = "no"
             raise error
 

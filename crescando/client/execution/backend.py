@@ -450,8 +450,8 @@ class Backend(Protocol):
         """Fetch the list of storage processes from the leader."""
         ...
 
-    def idle_timeout(self, seconds: float) -> float:
-        """Return a timeout that does not run while the session transfers long messages over a network."""
+    def session_timeout(self, timeout_s: float) -> float:
+        """Return a timeout, or a `DefaultTimeout` that watches this cluster in place of another."""
         ...
 
     def is_silent(self, process: ProcessId) -> bool:

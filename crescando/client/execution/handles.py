@@ -25,6 +25,7 @@ from crescando.client.futures.waiting import (
     Deadline,
     Steps,
     checked_timeout,
+    first_wait_s,
     timeout_error,
     wait,
     wait_async,
@@ -123,15 +124,15 @@ class _Handle[T]:
         promise, timeout_s = self._first_attempt(), dispatcher.timeout_s
         left_s = timeout_s
         if promise is not None and not promise._is_done:
-            waits, deadline = current_waits(), Deadline(timeout_s)
-            waiter = waits.begin(promise, timeout_s)
+            waits, deadline, wait_s = current_waits(), Deadline(timeout_s), first_wait_s(timeout_s)
+            waiter = waits.begin(promise, wait_s)
             try:
                 is_done = yield from waiter
             except asyncio.CancelledError:
                 self._abandon()
                 raise
             finally:
-                waits.end(waiter, timeout_s)
+                waits.end(waiter, wait_s)
             if not is_done and not promise._is_done and not deadline.extension_s():
                 raise timeout_error(self._name(), timeout_s)
             if not is_done or promise._error is not None:

@@ -23,60 +23,107 @@ T = TypeVar("T")
 Steps = Generator[Waitable, None, T]
 """A generator that yields each promise it needs, is resumed when that is done, and returns the result."""
 
-TIMEOUT_S_DEFAULT = 30.0
-"""The default timeout of all calls; an estimate of how long a user is willing to wait."""
+TIMEOUT_S_MAX = min(1e8, TIMEOUT_MAX / 2)
+"""The longest timeout, which stands for none: three years, unless the platform cannot wait that long."""
 
-TIMEOUT_S_MAX = 86_400.0
-"""The longest timeout, one day. No call waits indefinitely."""
+OUTAGE_S = 30.0
+"""How long a call without a timeout waits for a cluster that does not respond."""
 
-EXTENSION_S_MIN = 0.001
-"""Less time than this after a wait is the timer's rounding, not an extension."""
+WAIT_S_MIN = 0.001
+"""Less time than this after a wait is the timer's rounding."""
 
 
-class IdleTimeout(float):
-    """A timeout that does not run during transfers, whose total duration `transfer_s` returns.
+class DefaultTimeout(float):
+    """The timeout of a call that was given none. It expires only when the store is silent for `OUTAGE_S`.
 
-    It is the default of a remote session. A timeout that the user passes is a plain number, and always runs.
+    As a number, it is `TIMEOUT_S_MAX`. A timeout that the user passes is a plain number, and always runs.
+
+    Attributes
+    ----------
+    silent_s : callable or None
+        Returns for how long the store has not responded. An embedded store has none, and is never silent.
+    since_s : float or None
+        When the call began, if this is the rest of its timeout. An earlier silence does not count.
     """
 
-    transfer_s: Callable[[], float]
+    __slots__ = ("silent_s", "since_s")
+
+    silent_s: Callable[[], float] | None
+    since_s: float | None
 
     @staticmethod
-    def of(seconds: float, transfer_s: Callable[[], float]) -> IdleTimeout:
-        """Return a timeout of that many seconds."""
-        timeout = IdleTimeout(seconds)
-        timeout.transfer_s = transfer_s
+    def of(silent_s: Callable[[], float] | None, since_s: float | None = None) -> DefaultTimeout:
+        """Return the default timeout for a store."""
+        timeout = DefaultTimeout(TIMEOUT_S_MAX)
+        timeout.silent_s, timeout.since_s = silent_s, since_s
         return timeout
+
+    def __repr__(self) -> str:
+        return "<no deadline>"
+
+
+TIMEOUT_S_DEFAULT: float = DefaultTimeout.of(None)
+"""The default argument. A remote session replaces it with one that watches its cluster."""
+
+
+def outage_limit_s(timeout_s: float) -> float:
+    """Return how long a call with this timeout waits for a cluster that is unavailable."""
+    return OUTAGE_S if type(timeout_s) is DefaultTimeout else timeout_s
+
+
+def first_wait_s(timeout_s: float) -> float:
+    """Return the first `Deadline.wait_s` of a timeout. It is exact, so equal timeouts share a timer."""
+    if type(timeout_s) is not DefaultTimeout or timeout_s.silent_s is None:
+        return timeout_s
+    return OUTAGE_S if timeout_s.since_s is None else Deadline(timeout_s).wait_s()
+
+
+def within(timeout_s: float) -> str:
+    """Return the words after "did not complete" in the error for an expired timeout."""
+    if type(timeout_s) is DefaultTimeout:
+        return f"after {OUTAGE_S:g} s without a response from the cluster"
+    return f"within {timeout_s:g} s"
 
 
 class Deadline:
     """The end of a timeout that starts now."""
 
-    __slots__ = ("_end_s", "_transfer_s")
+    __slots__ = ("_default", "_end_s")
 
     def __init__(self, timeout_s: float) -> None:
-        self._end_s = time.monotonic() + timeout_s
-        self._transfer_s = timeout_s.transfer_s if type(timeout_s) is IdleTimeout else None
-        if self._transfer_s is not None:
-            self._end_s -= self._transfer_s()
+        self._default: DefaultTimeout | None = None
+        if type(timeout_s) is not DefaultTimeout:
+            self._end_s = time.monotonic() + timeout_s
+        elif timeout_s.silent_s is None or timeout_s.since_s is not None:
+            self._default = timeout_s
+        else:
+            self._default = DefaultTimeout.of(timeout_s.silent_s, time.monotonic())
 
     def left_s(self) -> float:
         """Return the rest of the timeout, which is of the same kind, or 0."""
-        left_s = self._end_s - time.monotonic()
-        if self._transfer_s is None:
+        default = self._default
+        if default is None:
+            left_s = self._end_s - time.monotonic()
             return left_s if left_s > 0.0 else 0.0
-        return IdleTimeout.of(max(0.0, left_s + self._transfer_s()), self._transfer_s)
+        return default if default.silent_s is None or self.wait_s() else 0.0
+
+    def wait_s(self) -> float:
+        """Return the time until the deadline, or 0. A response from the store postpones a default one."""
+        default = self._default
+        if default is None or default.silent_s is None or default.since_s is None:
+            return self.left_s()
+        left_s = OUTAGE_S - min(time.monotonic() - default.since_s, default.silent_s())
+        return left_s if left_s > WAIT_S_MIN else 0.0
 
     def extension_s(self) -> float:
-        """After a wait for all the time that was left, return what transfers have added meanwhile."""
-        left_s = 0.0 if self._transfer_s is None else self.left_s()
-        return left_s if left_s > EXTENSION_S_MIN else 0.0
+        """After a wait of `wait_s`, return how long the next one is, or 0 if the deadline has passed."""
+        return 0.0 if self._default is None else self.wait_s()
 
     def block(self, promise: Waitable) -> bool:
         """Block until a promise is done; return False if the deadline passes first."""
-        left_s = self.left_s()
-        while not (block(promise, left_s) or promise.done()):
-            if not (left_s := self.extension_s()):
+        wait_s = self.wait_s()
+        while not (block(promise, wait_s) or promise.done()):
+            if not (wait_s := self.extension_s()):
                 return False
         return True
 
@@ -163,7 +210,7 @@ def block(promise: Waitable, timeout_s: float) -> bool:
 
 def block_all(promises: Iterable[Waitable], timeout_s: float | None) -> bool:
     """Like `block` for several promises, with one timeout for all of them, or none."""
-    deadline = Deadline(TIMEOUT_MAX / 2 if timeout_s is None else timeout_s)
+    deadline = Deadline(TIMEOUT_S_MAX if timeout_s is None else timeout_s)
     return all(x.done() or deadline.block(x) for x in promises)
 
 
@@ -177,11 +224,9 @@ def wait_async[T](steps: Steps[T], timeout_s: float, *, what: Callable[[], str])
                 continue
             waits = current_waits()
             if deadline is None:
-                # The first wait, usually the only one, uses the exact timeout: equal timeouts share a timer.
-                deadline = Deadline(timeout_s)
-                left_s = timeout_s
+                deadline, left_s = Deadline(timeout_s), first_wait_s(timeout_s)
             else:
-                left_s = deadline.left_s()
+                left_s = deadline.wait_s()
             while True:
                 waiter = waits.begin(promise, left_s)
                 try:
@@ -211,4 +256,4 @@ class Awaited[T]:
 
 def timeout_error(what: str, timeout_s: float) -> DeadlineError:
     """Return the error for an expired timeout."""
-    return DeadlineError(f"{what} did not complete within {timeout_s:g} s; it may still take effect")
+    return DeadlineError(f"{what} did not complete {within(timeout_s)}; it may still take effect")

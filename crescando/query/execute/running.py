@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise, Waitable
-from crescando.client.futures.waiting import Deadline, Steps
+from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
@@ -116,7 +116,7 @@ class StatementRun:
 
     def expired(self) -> DeadlineError:
         """Return the error for a deadline that passed before anything was changed."""
-        error = DeadlineError(f"the statement did not complete within {self.timeout_s:g} s and had no effect")
+        error = DeadlineError(f"the statement did not complete {within(self.timeout_s)} and had no effect")
         error.applied = "no"
         return error
 

@@ -24,6 +24,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from operator import attrgetter
 from typing import Any
 
@@ -189,6 +190,8 @@ class Client:
         self._requests = RequestQueue(self._direct, commit_table)
         self._uploader = ChunkUploader(me, self.limits, self.config_cache, self._direct.numbers, self._events)
         self._quorum = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
+        self.router_heard_s = -inf
+        """When the last message of the multicast protocol arrived, which a leader sends continually."""
         self._seen = -1
         """The highest log position that the session has seen."""
         self._submitted_s = self._now_s = 0.0
@@ -214,6 +217,15 @@ class Client:
     def n_in_flight(self) -> int:
         """The number of data operations without an outcome, including queued ones."""
         return len(self._requests) + len(self._operations) + len(self._direct) + len(self._uploader)
+
+    @property
+    def responded_s(self) -> float:
+        """When the cluster was last known to respond. Any thread may read it.
+
+        That takes a router and every storage process, unless a long message is delaying their replies.
+        """
+        responded_s = min(self.router_heard_s, self._storage_watch.silent_since_s)
+        return max(responded_s, self.suspicions.last_progress_s)
 
     @property
     def outage(self) -> NoQuorumError | None:
@@ -380,6 +392,7 @@ class Client:
         """Handle a message from a router, storage process or supervisor."""
         self.is_quiet = False
         if type(message) is StableMessage:
+            self.router_heard_s = now_s
             self._quorum.on_message(peer)
             self.multicast.on_message(peer, message, now_s)
             return
@@ -429,6 +442,7 @@ class Client:
                 else:
                     self._on_config_state(state, now_s)
             case _:
+                self.router_heard_s = now_s
                 self._quorum.on_message(peer)
                 self.multicast.on_message(peer, message, now_s)
                 if isinstance(message, RouterWelcome):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 from typing import Literal
 
 from crescando.common.timers import CheckTimer
@@ -228,6 +229,11 @@ class StorageWatch:
             if since_s is None:
                 self._owed_since_s[process] = now_s
         return sorted(self._connected)
+
+    @property
+    def silent_since_s(self) -> float:
+        """The time since which the slowest process has owed a reply, or infinity. Any thread may read it."""
+        return min((each for each in self._owed_since_s.copy().values() if each is not None), default=inf)
 
     @property
     def _none_responding(self) -> bool:

@@ -43,20 +43,20 @@ class Suspicions:
     ----------
     suspects : dict of ProcessId to float
         The time since which each suspect has been silent; -inf for one that is not connected.
-    transfer_s : float
-        The total time during which long messages have been in transit, to or from any peer.
+    last_progress_s : float
+        When a long message to or from any peer last advanced.
     """
 
     def __init__(self, known: Collection[ProcessId], connected: Collection[ProcessId]) -> None:
         self.suspects: dict[ProcessId, float] = {}
-        self.transfer_s = 0.0
+        self.last_progress_s = -inf
         self.timer = CheckTimer(PROBE_S_MIN, due_s=0.0)
         self._known, self._connected = known, connected
         self._heard_s: dict[ProcessId, float] = {}
         self._progress_s: dict[ProcessId, float] = {}
         self._probed_s: dict[ProcessId, float] = {}
         self._round_trips_s: dict[ProcessId, deque[float]] = {}
-        self._last_progress_s = self._polled_s = -inf
+        self._polled_s = -inf
         self._interval_s = POLL_S
         self._oldest: Collection[Hashable] = ()
 
@@ -73,9 +73,7 @@ class Suspicions:
 
     def on_progress(self, peer: ProcessId, now_s: float) -> None:
         """Record that a long message to or from a peer is advancing."""
-        if self.is_transferring(now_s):
-            self.transfer_s += now_s - self._last_progress_s
-        self._last_progress_s = self._progress_s[peer] = now_s
+        self.last_progress_s = self._progress_s[peer] = now_s
         self.on_message(peer, now_s)
 
     def on_connection_changed(self, peer: ProcessId, now_s: float) -> None:
@@ -95,13 +93,17 @@ class Suspicions:
         """Return the time of a peer's last sign of life."""
         return self._heard_s.get(peer, -inf)
 
+    def have_all_responded(self, since_s: float) -> bool:
+        """Return whether every storage process has shown a sign of life after a time."""
+        return all(self.heard_s(each) > since_s for each in self._known)
+
     def progress_s(self, peer: ProcessId) -> float:
         """Return when a long message to or from a peer last advanced."""
         return self._progress_s.get(peer, -inf)
 
     def is_transferring(self, now_s: float) -> bool:
         """Return whether a long message is in transit, which may fill the client's link."""
-        return now_s < self._last_progress_s + TRANSFER_GAP_S
+        return now_s < self.last_progress_s + TRANSFER_GAP_S
 
     def poll(self, now_s: float, oldest: Collection[Hashable]) -> list[ProcessId]:
         """Update `suspects`, and return the processes to ping.

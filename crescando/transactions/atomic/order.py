@@ -34,7 +34,7 @@ from crescando.client.execution.row_draws import needs_search
 from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
-from crescando.client.futures.waiting import Steps, block_all
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
 from crescando.common.threads import Future, new_mutex
 from crescando.engine.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
@@ -470,7 +470,10 @@ class SessionOrder:
             if until is not None:
                 until.add_done_callback(lambda _: paused.set_result(None))
             with suppress(ClosedError):
-                self._backend.call_later(seconds, partial(paused.set_result, None))
+                if (
+                    seconds < TIMEOUT_S_MAX / 2
+                ):  # The timer of a wait without a deadline would never be freed.
+                    self._backend.call_later(seconds, partial(paused.set_result, None))
                 yield paused
         finally:
             self._paused.discard(paused)

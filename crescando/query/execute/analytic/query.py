@@ -16,7 +16,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.waiting import Deadline, checked_timeout
+from crescando.client.futures.waiting import Deadline, checked_timeout, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.errors import (
@@ -81,7 +81,7 @@ def run_interruptibly(
 ) -> Answer:
     """Call `compute` in a thread. A timeout, `cancellation` or `KeyboardInterrupt` cancels its argument."""
     deadline, worker, woken = Deadline(seconds), Cancellation(), Promise[None]()
-    late = f"the query did not complete within {seconds:g} s and was cancelled"
+    late = f"the query did not complete {within(seconds)} and was cancelled"
     # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
     try:
         outcome = THREADS.start(partial(compute, worker), worker, workers)

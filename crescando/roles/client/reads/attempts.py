@@ -232,6 +232,15 @@ class RetryingReader(ABC):
         self._due_s = earliest(self._due_s, due_s)
         return due_s
 
+    def _allow_longer(self, attempt: ReadAttempt, now_s: float) -> None:
+        """Double the timeout after an overdue attempt. Only its scan is slow if all replicas respond."""
+        group, doubled_s = attempt.group, 2 * (attempt.due_s - attempt.sent_s)
+        self._timeout.back_off(attempt.due_s - attempt.sent_s)
+        if doubled_s > TIMEOUT_S_MAX and self._detours.suspicions.have_all_responded(now_s - TIMEOUT_S):
+            group.timeout_s, group.deadline_s = doubled_s, now_s + doubled_s + DEADLINE_S
+        else:
+            group.timeout_s = min(doubled_s, TIMEOUT_S_MAX)
+
     def _take_back(self, attempt: ReadAttempt, numbers: Sequence[int]) -> ReadGroup:
         """Abandon those of the numbered reads that are in flight; return them with one more failure."""
         group = attempt.group.with_reads(self._in_flight.take(numbers))

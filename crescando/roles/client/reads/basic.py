@@ -145,7 +145,7 @@ class BasicReader(ReplicaReader):
     def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
         if numbers := self._unanswered(attempt):
             self._ranks.avoid(process, now_s)
-            self._timeout.back_off(attempt.due_s - attempt.sent_s)
+            self._allow_longer(attempt, now_s)
             self._retry(attempt, numbers, now_s)
 
     def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
@@ -222,6 +222,8 @@ class BasicReader(ReplicaReader):
                 unroutable.deadline_s = deadline_s
                 self._on_unroutable(unroutable, route, now_s)
         timeout_s = min(TIMEOUT_S * 2**group.n_failures, TIMEOUT_S_MAX)
+        if group.timeout_s > TIMEOUT_S_MAX:
+            timeout_s = group.timeout_s
         history = ReadGroup(deque(), group.after_write, group.n_failures, deadline_s, timeout_s)
         due_s = self._start_timer(history, now_s)
         for process, part in split_reads(reads, routes):

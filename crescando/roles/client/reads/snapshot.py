@@ -22,7 +22,6 @@ from crescando.protocol.requests import Request
 from crescando.roles.client.reads.attempts import (
     DEADLINE_S,
     RETRIES_EXHAUSTED,
-    TIMEOUT_S_MAX,
     FlushResult,
     ReadAttempt,
     ReadGroup,
@@ -145,9 +144,7 @@ class SnapshotReader(RetryingReader):
 
     def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
         if any(map(self._in_flight.is_open, attempt.numbers)):
-            waited_s = attempt.due_s - attempt.sent_s
-            self._timeout.back_off(waited_s)
-            attempt.group.timeout_s = min(2 * waited_s, TIMEOUT_S_MAX)
+            self._allow_longer(attempt, now_s)
             self._retry(attempt, attempt.numbers, now_s)
 
     def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
