@@ -91,7 +91,6 @@ class Events:
     """None for a trial that a new right covers, and that the client must repeat by itself."""
     victims: dict[Wait, Deadlocked] = field(default_factory=dict)
     """The waits that a deadlock has ended."""
-    wanted: list[Holder] = field(default_factory=list)
     wanted_tables: list[int] = field(default_factory=list)
     lost: list[Holder] = field(default_factory=list)
     recalled: list[Space] = field(default_factory=list)
@@ -421,7 +420,6 @@ class LockDelegate(LockQueues):
     def _on_wanted(self, item: Wanted, events: Events) -> None:
         owners = {each: holder for each in item.tables if (holder := self.owner_of(each.table)) is not None}
         holders = [*filter(None, map(self.known.get, item.holders)), *owners.values()]
-        events.wanted += holders
         events.wanted_tables += (each.table for each in item.tables)
         for wait in (each.party.wait for each in holders):
             if isinstance(wait, NameWait | TableWait) and not wait.number:

@@ -62,7 +62,7 @@ class EndPreparation(msgspec.Struct, frozen=True, array_like=True, tag="end-prep
 class Waiting(msgspec.Struct, frozen=True, array_like=True, tag="waiting-for-table"):
     """Reports that the client waits for the transaction that has fenced one of some tables.
 
-    If it `is_holder`, it asks instead: the reply `is_waiting` if a client has reported that within `WAIT_S`.
+    An idle holder of release 0.8.0 sends it with `is_holder`, and rolls back if the reply `is_waiting`.
     """
 
     request: int

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -176,8 +176,6 @@ class TransactionDispatcher(Dispatcher):
             raise copied_error(self._work.fatal)
         if self._work.draft is not None:
             self._work.draft.check()
-            if self._work.forks is not None:
-                self._work.forks.watch.active_s = time.monotonic()
         if self._remaining_s is not None:
             self._remaining_s()
 
@@ -191,8 +189,6 @@ class TransactionDispatcher(Dispatcher):
                 self.backend = self._work.backend = draft.dispatcher.backend
                 self.unordered = draft.dispatcher
         wait(self._before_definition(), self.timeout_s, what="the transaction", flush=self.backend.flush)
-        if self._locker is not None:
-            self._locker.begin()
         before = draft.catalog.current()
         try:
             yield
@@ -201,8 +197,6 @@ class TransactionDispatcher(Dispatcher):
             self._work.release_locks()
             raise
         finally:
-            if self._locker is not None:
-                self._locker.end()
             self.has_written |= draft.is_used
             if self._work.used_enforcement is not None:
                 self._work.used_enforcement.deferred.follow_renames(before, draft.catalog.current())
@@ -225,11 +219,8 @@ class TransactionDispatcher(Dispatcher):
                 with self.lock:
                     if not (self._queue or work.is_busy):
                         work.busy = done
-            with ExitStack() as stack:
-                if self._locker is not None:
-                    self._locker.begin()
-                    stack.callback(self._locker.end)
-                yield stack.enter_context(forked_change(work, table, timeout_s, check, takes_turn=takes_turn))
+            with forked_change(work, table, timeout_s, check, takes_turn=takes_turn) as change:
+                yield change
         finally:
             done.set_result(None)
 
@@ -679,6 +670,7 @@ class TransactionDispatcher(Dispatcher):
             if statement.is_done:
                 if is_abandoned and statement.outcomes is not None and not self._is_ended:
                     self._work.fatal = self._work.fatal or RefusedError(TOO_LATE)
+                    _abandon(self._work)
                 return
             awaited = self._awaited
             if self._queue[0] is statement:
@@ -785,6 +777,7 @@ class TransactionDispatcher(Dispatcher):
                     self._work.fatal = RefusedError(
                         "a statement of the transaction was interrupted; roll it back", sqlstate="25P02"
                     )
+                    _abandon(self._work)
                     raise
                 self._queue.popleft()
         return None
@@ -819,8 +812,6 @@ class TransactionDispatcher(Dispatcher):
     def commit_steps(self) -> Steps[int | None]:
         """Commit, and return the log position if anything was written."""
         self.check_usable()
-        if self._locker is not None:
-            self._locker.begin()
         try:
             for handle in self._worker_handles:
                 if not handle._is_read:

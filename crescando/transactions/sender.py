@@ -132,11 +132,6 @@ class Sender:
                 pendings.append(next(known) if _has_table(snapshot, each) else _no_rows(snapshot, each))
         return pendings
 
-    @property
-    def is_reading(self) -> bool:
-        """Whether an operation is in flight."""
-        return not all(each.done() for each in self._sent)
-
     def check_running(self) -> None:
         """Raise `ReadCancelledError` after `stop`."""
         if self._is_stopped:

@@ -99,6 +99,7 @@ class Workspace:
         if mode.locks:
             self.rounds = Rounds.of(home)
             self.locker = Locker(self.rounds.locks, home.locking, home.party)
+            self.locker.belong_to(self)
             if not home.has_replica:
                 self.anticipation = Anticipation(self.locker)
 
@@ -107,6 +108,7 @@ class Workspace:
         """The transaction's table locks."""
         if self.used_table_locks is None:
             self.used_table_locks = TableLocks(self.home, self.locker)
+            self.used_table_locks.belong_to(self)
         return self.used_table_locks
 
     @property
@@ -208,6 +210,11 @@ class Workspace:
         """Fail all later statements, and release the locks; any thread may call this."""
         self.fatal, self.overdue = self.fatal or error, None
         self.release_locks()
+
+    def abort_if_open(self, error: Exception) -> None:
+        """See `Abortable.abort_if_open`. The transaction of a single write ends by itself."""
+        if self.may_fork and self.ending is None:
+            self.abort(error)
 
     def release_locks(self) -> None:
         """Release the locks, after withdrawing a commit that would otherwise be sent without them."""

@@ -46,10 +46,10 @@ def store():
 
 @pytest.fixture(params=["one client", "two clients"])
 def pair(request, store):
-    """Two sessions with row locks. A needless wait fails instead of ending an idle holder."""
+    """Two sessions with row locks. A needless wait fails after its timeout."""
     sessions = store.subsession(), store.subsession() if request.param == "one client" else store.session("b")
     for each in sessions:
-        each.locking.is_default, each.locking.idle_s, each.locking.timeout_s = True, 0, 20
+        each.locking.is_default, each.locking.timeout_s = True, 20
     return sessions
 
 
@@ -251,7 +251,6 @@ def test_a_request_outlasts_the_holder_that_it_examines(store, monkeypatch):
 
 def test_an_idle_import_survives_a_large_insert_of_other_keys(store):
     store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
-    store.locking.idle_s = 0.05
     insert = "INSERT INTO t SELECT i, 1 FROM generate_series(?, ?) AS s (i)"
     with store.begin() as tx:
         tx.sql(insert, [1, 20_000])

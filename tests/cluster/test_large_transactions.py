@@ -268,24 +268,27 @@ def test_other_clients_cannot_break_a_constraint(store, pool, locks, statement):
         "ALTER TABLE t ADD CHECK (n >= 0)",
     ],
 )
-def test_an_idle_transaction_ends_when_another_waits(store, statement):
-    store.locking.idle_s = 0.5
+def test_an_idle_transaction_keeps_its_fork_while_another_waits(store, statement):
     tx = store.begin()
     tx.sql(ODD)
-    store.session("other").sql(statement)
-    with pytest.raises(ConflictError, match="another waited"):
+    expected = total(tx)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(store.session("other").sql, statement)
+        assert is_waiting(waiting)
+        assert total(tx) == expected
         tx.commit()
-    assert total(store) == 0
+        waiting.result()
+    assert total(store) > 0
 
 
 @quick_cases(every=2)
-@pytest.mark.parametrize("ending", ["closed", "forgotten"])
+@pytest.mark.parametrize("ending", ["closed", "forgotten", "closed subsession"])
 def test_an_abandoned_transaction_frees_its_fork(store, ending):
-    session = store.session("abandoned")
+    session = store.subsession() if "subsession" in ending else store.session("abandoned")
     tx = session.begin()
     tx.sql(ODD)
     assert has_fork(store)
-    if ending == "closed":
+    if "closed" in ending:
         session.close()
     else:
         del tx

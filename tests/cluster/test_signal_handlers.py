@@ -89,7 +89,6 @@ def opened() -> Store:
     store = crescando.open(timeout_s=300)
     store.sql("CREATE TABLE t (id int PRIMARY KEY, n int)")
     store.sql("INSERT INTO t VALUES (1, 0), (2, 0)")
-    store.locking.idle_s = 0
     return store
 
 

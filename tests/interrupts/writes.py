@@ -309,8 +309,6 @@ class Writer:
         self.locking.locking.is_default = True
         self.partial = store.subsession(atomic_statements=False)
         self._sessions = store, self.partial, self.locking
-        for each in self._sessions:
-            each.locking.idle_s = 0  # No lock expires by itself.
         store.sql("CREATE SEQUENCE tickets", timeout_s=120)
         self.connection = dbapi.connect(self.locking)
         self.prepared = store.table("accounts").prepare_update("id = ?", {"n": crescando.col("n") + 1})

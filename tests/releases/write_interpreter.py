@@ -107,7 +107,8 @@ def run(program):
     workers = []
     for number, options in enumerate(program["transactions"]):
         session = store.session(f"worker{number}") if program["has_own_clients"] else store
-        session.locking.idle_s = TIMEOUT_S  # The steps' waits are no idleness of the program.
+        if hasattr(session.locking, "idle_s"):  # Earlier releases end a transaction that is idle.
+            session.locking.idle_s = TIMEOUT_S
         workers.append(Worker(session, options))
     steps = []
     for number, *statement in program["steps"]:

@@ -1,14 +1,16 @@
 """Locks among the clients of one store, and through the failures of clients and leaders."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
 import crescando
 from crescando.certificates import Authority
 from crescando.client.locks.table import LockTable
-from crescando.errors import ConflictError, DeadlockError, LockNotAvailableError
+from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotAvailableError
 from crescando.locking import delegation
 from crescando.roles.storage import lock_history
 from crescando.routing.control import Leave
@@ -259,13 +261,31 @@ def test_a_deadlock_names_both_statements(pair, pool, stack, n_clients):
     assert running.result(30).affected == 1
 
 
-def test_an_idle_holder_loses_its_locks_to_another_client(pair):
-    pair[0].locking.idle_s = 0.2
-    idle = pair[0].begin(locks=True)
+def test_an_idle_holder_keeps_its_locks(pair, pool, monkeypatch):
+    idle, waiter = pair[0].begin(locks=True), pair[0].begin(locks=True)
     idle.sql("UPDATE a SET n = 10 WHERE id = 1")
+    waiting = blocked(pool, pair[0], waiter, LOCK.format("a", 1))
+    an_hour_later = SimpleNamespace(monotonic=lambda: time.monotonic() + 3600)
+    monkeypatch.setattr("crescando.client.locks.table.time", an_hour_later)
+    locks_of(pair[0])._tick()
+    idle.commit()
+    assert waiting.result(30).rows() == [(10,)]
+    with pytest.raises(AttributeError, match="idle_s"):
+        pair[0].locking.idle_s = 1
+
+
+@pytest.mark.parametrize("statement", [LOCK.format("a", 1), "ALTER TABLE a ADD COLUMN more INT"])
+def test_a_closed_subsession_frees_the_locks_of_its_transactions(pair, statement):
+    closed, bystander = pair[0].subsession(), pair[0].begin(locks=True)
+    left_open = closed.begin(locks=True)
+    left_open.sql(statement)
+    bystander.sql("UPDATE b SET n = 1 WHERE id = 1")
+    closed.close()
+    pair[1].locking.timeout_s = 30
     increment(pair[1], "a")
-    with pytest.raises(ConflictError, match="idle"):
-        idle.commit()
+    bystander.commit()
+    with pytest.raises(ClosedError):
+        left_open.commit()
 
 
 def test_locks_end_with_their_client(pair, pool):

@@ -21,7 +21,6 @@ def store():
     with crescando.open(timeout_s=10) as opened:
         opened.sql("CREATE TABLE t (id int PRIMARY KEY, n int)", timeout_s=120)
         opened.sql("INSERT INTO t VALUES (0, 0), (1, 0), (2, 0)", timeout_s=120)
-        opened.locking.idle_s = 0
         yield opened
 
 

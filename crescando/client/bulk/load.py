@@ -448,9 +448,7 @@ class Load:
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
-            tables = yield from lock_steps(
-                dispatcher, self._plan.locked_tables, wants_rows=self._plan.changes_stored_rows
-            )
+            tables = yield from lock_steps(dispatcher, self._plan.locked_tables)
             try:
                 outcome = yield from self._locked_steps(commit, receipts, tables, preparation)
             except InterruptedReadError as error:
@@ -637,9 +635,7 @@ class Load:
                 yield (lookup := self._dispatcher.backend.refresh_catalog())
                 for table in lookup.result().values():
                     if table.id == self.ticket.table_id and table.locked_by:
-                        yield from await_change(
-                            self._dispatcher, table, wants_rows=self._plan.changes_stored_rows
-                        )
+                        yield from await_change(self._dispatcher, table)
                 continue
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
             if not (isinstance(error, RefusedError) and error.reason.startswith(LOAD_PARTLY)):

@@ -150,11 +150,6 @@ class LoadPlan:
         """Whether the commit deletes all stored rows."""
         return self.write == "overwrite"
 
-    @property
-    def changes_stored_rows(self) -> bool:
-        """Whether the commit can replace, update or delete stored rows."""
-        return self.write != "insert" or self.rules.replaces
-
     def locked_tables(self, catalog: Mapping[str, TableSchema]) -> dict[str, Fence | None]:
         """Return the tables whose locks the routers require; they judge by the columns of the chunks.
 

@@ -157,28 +157,24 @@ def locked_table(catalog: Catalog, refusal: str) -> TableSchema | None:
     return next((each for each in locked if f"{LOCKED}: {each.name!r}" in refusal), None)
 
 
-def await_change(dispatcher: Dispatcher, table: TableSchema, *, wants_rows: bool = True) -> Steps[None]:
-    """Wait until the lock on this version of a table has ended or changed; see `Waiter.wants_rows`."""
-    return _await_logged(dispatcher, TableState.of(table), table, wants_rows=wants_rows)
+def await_change(dispatcher: Dispatcher, table: TableSchema) -> Steps[None]:
+    """Wait until the lock on this version of a table has ended or changed."""
+    return _await_logged(dispatcher, TableState.of(table), table)
 
 
-def await_turn(
-    dispatcher: Dispatcher, table: TableSchema, table_id: int, *, wants_rows: bool = True
-) -> Steps[None]:
+def await_turn(dispatcher: Dispatcher, table: TableSchema, table_id: int) -> Steps[None]:
     """Wait until a table has no lock, and its earlier waiters have had their turns.
 
     `table_id` is the id under which those have known the table, which a rewrite changes.
     """
-    return _await_logged(dispatcher, TableTurn(table_id), table, wants_rows=wants_rows)
+    return _await_logged(dispatcher, TableTurn(table_id), table)
 
 
-def _await_logged(
-    dispatcher: Dispatcher, lock: LoggedLock, table: TableSchema, *, wants_rows: bool
-) -> Steps[None]:
+def _await_logged(dispatcher: Dispatcher, lock: LoggedLock, table: TableSchema) -> Steps[None]:
     party = dispatcher.home.party
     is_free = party is not None and party.wait is None
     with closing(Locker(LockTable.of(dispatcher), LockSettings(), party if is_free else None)) as locker:
-        yield from locker.await_logged(lock, table, wants_rows=wants_rows)
+        yield from locker.await_logged(lock, table)
 
 
 def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> Steps[Locked]:
@@ -212,8 +208,6 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> St
 def lock_steps(
     dispatcher: Dispatcher,
     fences: Callable[[Catalog], Mapping[str, Fence | None]],
-    *,
-    wants_rows: bool = True,
 ) -> Steps[Locked]:
     """Lock all tables at once, waiting while any is locked, and return their schemas as locked.
 
@@ -233,7 +227,7 @@ def lock_steps(
                 raise
             obstacle = locked_table(catalog, error.reason)
         if obstacle is not None:
-            yield from await_turn(dispatcher, obstacle, obstacle.id, wants_rows=wants_rows)
+            yield from await_turn(dispatcher, obstacle, obstacle.id)
 
 
 def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Future[Catalog] | None:

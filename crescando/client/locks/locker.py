@@ -14,9 +14,10 @@ Invariants:
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, islice, repeat
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -26,7 +27,7 @@ from crescando.client.locks.requester import ROLLED_BACK, LockSettings, Requeste
 from crescando.client.locks.state import LockedRow
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
-from crescando.errors import ConflictError, ReadCancelledError
+from crescando.errors import ClosedError, ConflictError, ReadCancelledError
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.locking.queues import (
     Holder,
@@ -42,6 +43,13 @@ LOCKS_MAX = 100_000
 """The locks that a commit lists for other clients. Against those, it relies on validation for the rest."""
 
 _ABSENT: Any = object()
+
+
+class Abortable(Protocol):
+    """The transaction of a `Locker`."""
+
+    def abort_if_open(self, error: Exception) -> None:
+        """Fail its later statements and release its locks and forks, unless its commit has begun."""
 
 
 class Locker(Requester):
@@ -60,6 +68,7 @@ class Locker(Requester):
     """The `mark` of the latest savepoint."""
     principal: Locker | None = None
     """The locker of the same transaction that reports the loss of these locks."""
+    _transaction: weakref.ref[Abortable] | None = None
     _lent: frozenset[Name] = frozenset()
     _outcome: Promise[bool] | None = None
     """Whether its commit has left the rows as it offered them."""
@@ -70,39 +79,31 @@ class Locker(Requester):
         self.rows: dict[Name, LockedRow] = {}
         self.lenders: list[Locker] = []
         self._undo: list[tuple[dict[Any, Any], Any, Any]] = []
-        self._n_running = 0
 
     # Statements and the commit.
 
     def begin(self) -> int:
-        """Begin a statement or the commit, during which the locks cannot expire; return a `mark`."""
-        with self.table.mutex:
-            if self.error is not None:
-                raise self.error
-            self._n_running += 1
+        """Begin a statement, unless the locks are lost, and return a `mark`."""
+        if self.error is not None:
+            raise self.error
         return len(self._undo)
 
     def end(self) -> None:
         """End a statement."""
         self.active_s = time.monotonic()
-        self._n_running -= 1
 
-    @property
-    def is_running(self) -> bool:
-        """Whether a statement is in progress."""
-        return bool(self._n_running or self.party.wait)
+    def belong_to(self, transaction: Abortable) -> None:
+        """Name the transaction that ends with these locks or with its session. The reference is weak."""
+        self._transaction = weakref.ref(transaction)
 
-    def expire(self, now_s: float) -> bool:
-        """See `ClientHolder.expire`."""
-        idle_s = self._settings.idle_s
-        if self.is_running or not idle_s:
-            return False
-        if now_s - max(self.active_s, self._settings.active_s) < idle_s:
-            return False
-        self.error = ConflictError(
-            f"the transaction was idle for {idle_s:g} s while another waited for its row locks; run it again"
-        )
-        return True
+    def on_session_closed(self, settings: object) -> None:
+        """See `ClientHolder.on_session_closed`."""
+        if settings is self._settings:
+            self._abort(ClosedError("the session was closed, and its transaction was rolled back"))
+
+    def _abort(self, error: Exception) -> None:
+        if self._transaction is not None and (transaction := self._transaction()) is not None:
+            transaction.abort_if_open(error)
 
     def lose(self, error: ConflictError) -> None:
         """See `ClientHolder.lose`."""
@@ -111,6 +112,7 @@ class Locker(Requester):
             for each in filter(None, (self, self.principal)):
                 each.error = error
                 each.close()
+            self._abort(error)
 
     def listed(self) -> list[HeldLock]:
         """Return the locks for the commit, each with the position after which storage must check it."""

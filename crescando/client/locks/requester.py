@@ -53,16 +53,10 @@ class LockSettings:
         Whether all its transactions take locks, and its SQL writes outside one wait for those of others.
     timeout_s : float
         The longest wait for one lock, after which the statement raises `LockNotAvailableError`; 0 for none.
-    idle_s : float
-        How long a transaction can be idle before it loses its locks to a waiter; 0 for no limit.
-    active_s : float
-        The `time.monotonic` until which the session does not count as idle, even without a statement.
     """
 
     is_default: bool = False
     timeout_s: float = 0.0
-    idle_s: float = 10.0
-    active_s: float = 0.0
 
 
 class Requester(ClientHolder):
@@ -389,13 +383,11 @@ class Requester(ClientHolder):
             if not self._is_closed:
                 self.table.logging[self] = tables
 
-    def await_logged(
-        self, lock: LoggedLock, table: TableSchema | None = None, *, wants_rows: bool = True
-    ) -> Steps[None]:
-        """Wait for a lock in the Config, which may be that of a `table`; see `Waiter`."""
+    def await_logged(self, lock: LoggedLock, table: TableSchema | None = None) -> Steps[None]:
+        """Wait for a lock in the Config, which may be that of a `table`."""
         if self.before_waiting is not None:
             self.before_waiting()
-        waiter = Waiter(table=table, wants_rows=wants_rows)
+        waiter = Waiter(table=table)
         wait = LoggedWait(self, lock, since_s=time.monotonic(), context=waiter)
         with self.table.mutex:
             self._begin(wait, self._settings.timeout_s)

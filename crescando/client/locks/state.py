@@ -78,15 +78,11 @@ class ClientHolder(Holder):
         self.thread, self.active_s = threading.get_ident(), time.monotonic()
         self.written: dict[int, Collection[Values]] = {}
 
-    def expire(self, now_s: float) -> bool:
-        """Abort its transaction if that has been idle for too long. The caller holds the mutex."""
-        return False
-
     def lose(self, error: ConflictError) -> None:
         """Abort its transaction, because other clients have received some of its locks."""
 
-    def close(self) -> None:
-        """Release its locks."""
+    def on_session_closed(self, settings: object) -> None:
+        """Abort its transaction if that belongs to the session with these `requester.LockSettings`."""
 
 
 class LockedRow(Struct, frozen=True):
@@ -116,8 +112,6 @@ class Waiter:
         The manager's, if that has decided the request.
     table : TableSchema or None
         The one whose lock in the Config it waits for.
-    wants_rows : bool
-        Whether it needs rows of that lock's holder, which is then aborted if it is idle.
     """
 
     done: Promise[None] = field(default_factory=Promise)
@@ -126,7 +120,6 @@ class Waiter:
     row: LockedRow | None = None
     reply: Granted | None = None
     table: TableSchema | None = None
-    wants_rows: bool = True
 
 
 class ImplicitLocks(Protocol):

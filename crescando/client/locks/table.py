@@ -38,12 +38,12 @@ from crescando.locking.messages import (
     TableState,
 )
 from crescando.locking.modes import LockMode
-from crescando.locking.queues import ADVISORY, Holder, LoggedWait, Party, Wait, activity_of
+from crescando.locking.queues import ADVISORY, LoggedWait, Party, Wait, activity_of
 from crescando.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
 
 TICK_S = 0.05
-"""How often waits are checked for a timeout or an idle holder."""
+"""How often waits are checked for a timeout."""
 
 REFUSED_S = 1.0
 """How long writes take locks after the manager has refused the right to do without them."""
@@ -102,6 +102,14 @@ class LockTable(LockState):
     def open(self) -> None:
         """Begin a session with the manager, if there is none, in order to receive notices and questions."""
         self.backend.flush_locks()
+
+    def on_session_closed(self, settings: object) -> None:
+        """Roll back the transactions that a subsession leaves open; see `ClientHolder.on_session_closed`."""
+        with self.mutex:
+            by_mode = (each for modes in self.queues.table_holders.values() for each in modes.values())
+            holders = dict.fromkeys(chain(self.writers, self.logging, *by_mode))
+        for each in holders:
+            cast("ClientHolder", each).on_session_closed(settings)
 
     # Writes without locks.
 
@@ -231,11 +239,8 @@ class LockTable(LockState):
         is_central = not self.queues.may_grant(table.id, is_relation=False, is_weak=True)
         return is_central and reply is not None and table.locked_by in reply.examiners
 
-    def report_wait(self, tables: Iterable[TableSchema | None]) -> None:
-        """Report a wait for the transactions that have fenced some tables, which ends them if they are idle.
-
-        Storage passes this on, so that it also reaches the clients of the previous release.
-        """
+    def _report_waits(self, tables: Iterable[TableSchema | None]) -> None:
+        """Report the waits for fenced tables to storage, which shows them in the status of the cluster."""
         if ids := tuple({x.id for x in tables if x is not None and x.fence and x.fence.is_lasting}):
             with suppress(ClosedError):
                 for process in self.backend.responding_storages():
@@ -253,8 +258,6 @@ class LockTable(LockState):
             requests = dict.fromkeys((*queues.all_waits(), *queues.requests.values()))
             expired = [x for x in requests if x.context.end_s is not None and x.context.end_s <= now_s]
             queues.tick(now_s)
-            blockers = chain.from_iterable(map(queues.holders_for, queues.all_waits()))
-            idle = _expiring(blockers, now_s)
             self._is_ticking = bool(requests)
             if self._is_ticking:
                 with suppress(ClosedError):
@@ -262,11 +265,9 @@ class LockTable(LockState):
         for each in expired:
             self.withdraw(each, lock_timeout())
         self.wake()
-        for holder in idle:
-            holder.close()
         if now_s >= self._reported_s + WAIT_S / 4:
             self._reported_s = now_s
-            self.report_wait(each.context.table for each in requests if each.context.wants_rows)
+            self._report_waits(each.context.table for each in requests)
         if queues.requests and not (self._is_probing or self.backend.reaches_leader):
             self._probe()
 
@@ -327,7 +328,6 @@ class LockTable(LockState):
         with self.mutex:
             events = self.queues.on_replies(replies)
             self._record(events)
-            idle = _expiring(events.wanted, time.monotonic())
         for space in events.recalled:
             number = self.unlocked_writes.get(space.table, 0)
             self.backend.after_writes(number, partial(self._surrender, space))
@@ -339,8 +339,6 @@ class LockTable(LockState):
             fail(wait.context.done, deadlock(report.cycle, is_lasting=report.is_lasting))
         for trial in (each for each in events.replies if isinstance(each, Trial)):
             trial.context.done.set_result(None)
-        for each in idle:
-            each.close()
         for item in events.others:
             self.questions.on_item(item)
         if self.queues.needs_report:
@@ -369,8 +367,3 @@ def _weak_trial(space: Space) -> Trial:
     return Trial(
         holder, space.table, [], mode=LockMode.ROW_EXCLUSIVE if space.is_relation else None, n_wanted=0
     )
-
-
-def _expiring(holders: Iterable[Holder], now_s: float) -> list[ClientHolder]:
-    """Abort the idle ones among some holders, and return them. The caller holds the mutex."""
-    return [each for each in cast("dict[ClientHolder, None]", dict.fromkeys(holders)) if each.expire(now_s)]

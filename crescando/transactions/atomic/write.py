@@ -626,8 +626,6 @@ class AtomicWrite:
             if not self._dispatcher.locking.is_default:
                 self._keep_partial()
             self._direct = self.commit = None
-        else:
-            LockTable.of(self._dispatcher).report_wait(fenced)
         return locked_reason(fenced[0])
 
     @property

@@ -193,7 +193,6 @@ def resend(
             if locker is not None:
                 yield from locker.await_logged(TableState.of(obstacle), obstacle)
             elif not (yield from _await_statement(sender, obstacle)):
-                backend.locks.report_wait([obstacle])
                 raise ConflictError(f"{locked_reason(obstacle)}; run the transaction again")
         elif n_resends > RESENDS_MAX or (is_blocked and locker is None):
             raise ConflictError(f"{locked_reason((locked or tables)[0])}; run the transaction again")

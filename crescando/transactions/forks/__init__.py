@@ -5,5 +5,5 @@ place in the private catalog. Other sessions repeat their writes in it (`commit.
 current, and the commit only gives its arrays to the table.
 
 `tables` manages the forks and fences, `statement` surrounds one large statement, and `writes` executes bound
-requests. `idleness` ends a forgotten transaction for whose rows another waits.
+requests.
 """

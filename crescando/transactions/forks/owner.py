@@ -13,7 +13,6 @@ from crescando.locking.modes import LockMode
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.enforcement import Enforcement
 from crescando.transactions.buffer.overlay import Overlay
-from crescando.transactions.commit.ending import Ending
 from crescando.transactions.drafts.draft import Draft
 from crescando.transactions.locks.table_locks import TableLocks
 from crescando.transactions.mode import Mode
@@ -30,7 +29,6 @@ class Owner(Protocol):
     overlays: dict[str, Overlay]
     locker: Locker | None
     draft: Draft | None
-    ending: Ending | None
     busy: Waitable | None
     fatal: Exception | None
     overdue: Exception | None
@@ -43,10 +41,6 @@ class Owner(Protocol):
     @property
     def enforcement(self) -> Enforcement:
         """Its constraints."""
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether a large statement is running."""
 
     def overlay_of(self, schema: TableSchema) -> Overlay:
         """Return a table as it sees it."""

@@ -69,7 +69,7 @@ class ForkedChange(LargeChange):
         self, work: ForkingOwner, table: TableSchema, timeout_s: float, check: Check, *, takes_turn: bool
     ) -> None:
         self._work, self.forks = work, work.use_forks()
-        self.forks.takes_turn, self.forks.wants_rows, self.locks = takes_turn, False, self.forks.locks
+        self.forks.takes_turn, self.locks = takes_turn, self.forks.locks
         self._target, self._has_rows = table.name, False
         self._loaded: TableSchema | None = None
         """The table of a load, without its deferred constraints."""

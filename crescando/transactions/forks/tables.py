@@ -31,7 +31,6 @@ from crescando.schema import Fence, TableSchema
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.commit.fences import NOTHING, everything, fence_for, united
 from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.forks.idleness import IdleWatch
 from crescando.transactions.forks.owner import Owner
 from crescando.transactions.locks.implicit import LargeLocks
 from crescando.transactions.locks.selections import KeyTest, selection_by_predicate
@@ -53,14 +52,14 @@ class ForkedTables:
         Whether the current statement has sent its write, so that only a rollback can undo it.
     supported : set of int
         The `stable_id` of the tables that storage is known to be able to fork.
-    takes_turn, wants_rows : bool
-        Whether the current statement waits for another transaction's fork, and whether it needs its rows.
+    takes_turn : bool
+        Whether the current statement waits for another transaction's fork.
     """
 
     def __init__(self, work: Owner, draft: Draft) -> None:
         self._work: Owner = weakref.proxy(work)
-        self.draft, self.watch = draft, IdleWatch(work)
-        self.is_writing = self.takes_turn = self.wants_rows = False
+        self.draft = draft
+        self.is_writing = self.takes_turn = False
         self.locks = LargeLocks(work.home.unordered, work.locker)
         self.supported: set[int] = set()
         self._lasting: dict[int, Fence] = {}
@@ -135,7 +134,7 @@ class ForkedTables:
         is_lasting = table.fence.is_lasting if table.fence else self._work.locker is None
         if not self.takes_turn and (is_lasting or not table.stops_transactions):
             raise BusyTableError
-        interruptibly(self._work.table_locks.await_writable(table, wants_rows=self.wants_rows))
+        interruptibly(self._work.table_locks.await_writable(table))
 
     def _begin_sharing(self, table: TableSchema) -> None:
         work = self._work

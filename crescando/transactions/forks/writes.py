@@ -111,7 +111,6 @@ def truncate_large(change: ForkedChange, tables: Sequence[TableSchema]) -> None:
     """Empty tables, and keep other sessions from inserting rows."""
     for table in tables:
         require_writable(table)
-    change.forks.wants_rows = True
     forks = change.forked(tables)
     deletes = [layout_of(change.session, each).delete(None, ()) for each in forks]
     change.block(change.locks.acquire([RowClaim.of_write(change.session, each) for each in deletes]))

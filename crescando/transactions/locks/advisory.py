@@ -50,7 +50,6 @@ class AdvisoryLocks:
         self._dispatcher, self._backend = dispatcher, dispatcher.root.unordered.backend
         self._owner = next(dispatcher.root.shared.setdefault(AdvisoryLocks, count()))
         self._locker = Locker(LockTable.of(dispatcher), dispatcher.locking, dispatcher.party)
-        self._locker.begin()  # An idle holder keeps these locks.
         self._locker.is_lasting = True
         self._counts: dict[Key, Counter[bool]] = {}
         """The acquisitions of each key, by whether they are exclusive."""

@@ -348,7 +348,6 @@ class StatementLocks(LargeLocks):
         holder = None
         if session.locking.is_default:
             holder = Locker(LockTable.of(session), session.locking, session.party)
-            holder.begin()  # It is never idle.
         super().__init__(session.unordered, holder)
 
     def claim(self, claims: Iterable[Claim]) -> Steps[bool]:

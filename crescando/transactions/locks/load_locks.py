@@ -125,7 +125,7 @@ class LoadLocks:
             # The commit would wait for a transaction that has forked a table, and that may lock further rows.
             while (forked := self._forked(tables)) is not None:
                 yield from locks.withdraw()
-                yield from self._tables.await_writable(forked, wants_rows=plan.changes_stored_rows)
+                yield from self._tables.await_writable(forked)
             yield from locks.acquire(self._claims(tables))
             yield from holder.begin_load([each.shared_id for each in tables.values()])
             if self._forked(tables) is None:

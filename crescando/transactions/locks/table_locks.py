@@ -1,7 +1,7 @@
 """PostgreSQL's table locks, and the waits of transactions for the locks in the catalog.
 
-The locks of DDL and of LOCK have a `Locker` of their own, because an idle transaction keeps them. Those of
-writes and of locking queries end with the row locks. Other queries take none, and never wait.
+The locks of DDL and of LOCK have a `Locker` of their own, because they must outlast those in the catalog.
+Those of writes and of locking queries end with the row locks. Other queries take none, and never wait.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import closing
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import Steps, result_steps
 from crescando.client.futures.workers import outside_pool
-from crescando.client.locks.locker import Locker
+from crescando.client.locks.locker import Abortable, Locker
 from crescando.client.locks.table import LockTable
 from crescando.errors import LockNotAvailableError
 from crescando.locking.messages import TableState
@@ -32,7 +32,6 @@ class TableLocks:
         self._session = session
         self._locker = Locker(LockTable.of(session), session.locking, rows.party if rows else session.party)
         self._locker.is_lasting, self._locker.principal = is_lasting, rows
-        self._locker.begin()  # An idle holder keeps these locks.
         self.mark, self.revert = self._locker.mark, self._locker.revert
 
     def acquire(
@@ -53,7 +52,7 @@ class TableLocks:
             # A load ends by itself, and the caller can prepare its rows meanwhile.
             is_passable = table.fence is not None and table.fence.is_lasting and not is_load
             if table.locked_by and not locks.queues.gatekeepers(table.id) and not is_passable:
-                yield from self.await_writable(table, wants_rows=False)
+                yield from self.await_writable(table)
             locked = table
         return table
 
@@ -71,18 +70,22 @@ class TableLocks:
         finally:
             self.revert(mark)
 
-    def await_writable(self, table: TableSchema, *, wants_rows: bool = True) -> Steps[None]:
+    def await_writable(self, table: TableSchema) -> Steps[None]:
         """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend = self._session.unordered.backend
         while (
             table.locked_by and (yield from result_steps(backend.refresh_catalog())).get(table.name) == table
         ):
-            yield from self.await_change(table, wants_rows=wants_rows)
+            yield from self.await_change(table)
 
-    def await_change(self, table: TableSchema, *, wants_rows: bool = True) -> Steps[None]:
+    def await_change(self, table: TableSchema) -> Steps[None]:
         """Wait until the catalog's lock on this version of a table has ended or changed."""
-        return self._locker.await_logged(TableState.of(table), table, wants_rows=wants_rows)
+        return self._locker.await_logged(TableState.of(table), table)
+
+    def belong_to(self, transaction: Abortable) -> None:
+        """See `Locker.belong_to`."""
+        self._locker.belong_to(transaction)
 
     def own_logged(self, tables: Container[int]) -> None:
         """See `Locker.own_logged`."""

@@ -122,7 +122,7 @@ class LargeChange(SchemaChange):
             if not self.takes_turn:
                 raise BusyTableError
             self.block(self.locks.withdraw())  # That transaction may need them before it ends.
-            self.block(await_change(self.dispatcher, each, wants_rows=False))
+            self.block(await_change(self.dispatcher, each))
             raise RefusedError(OUTDATED)
         with closing(TableLocks(self.session, self.locks.holder)) as locks:
             for each in tables if self.locks.holder is not None else ():

@@ -200,7 +200,7 @@ class Sessions:
             for each in islice(cycle(conninfos), N_SESSIONS + 1)
         ]
         for each in connections:
-            each.execute("SET search_path = schedules; SET crescando.lock_idle_timeout = 0")
+            each.execute("SET search_path = schedules")
         self.admin, *self.connections = connections
         self.admin.execute(TABLES)
         self.running, self._outcomes, self._impatient = {}, {}, None

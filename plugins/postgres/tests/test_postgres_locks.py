@@ -139,7 +139,6 @@ def test_an_update_with_a_join_waits_and_sees_the_new_row(server, holder):
 
 
 def test_a_holder_that_disconnects_frees_its_locks(server, holder):
-    holder.execute("SET crescando.lock_idle_timeout = 0")
     with connect(server.conninfo) as waiter, ThreadPoolExecutor(1) as pool:
         taken = pool.submit(outcome, waiter, TAKE)
         assert not wait([taken], 0.2).done
@@ -147,11 +146,8 @@ def test_a_holder_that_disconnects_frees_its_locks(server, holder):
         assert taken.result(60) == [(3,)]
 
 
-def test_an_idle_holder_loses_its_locks_to_a_waiter(server, holder):
-    holder.execute("SET crescando.lock_idle_timeout = 100")
-    with connect(server.conninfo) as waiter:
-        assert outcome(waiter, TAKE) == [(3,)]
-    assert outcome(holder, "COMMIT") == "40001"
+def test_locks_have_no_idle_timeout_of_their_own(holder):
+    assert outcome(holder, "SET crescando.lock_idle_timeout = 100") == "42704"
 
 
 @pytest.mark.parametrize(("strength", "result"), [("UPDATE", "40001"), ("KEY SHARE", [(2,)])])

@@ -180,7 +180,7 @@ def test_timeout_of_a_role_rolls_back_an_abandoned_migration(fresh_server, name)
 def test_transaction_timeout_ends_a_lock_wait_without_an_effect(fresh_server):
     with psycopg.connect(fresh_server.conninfo, autocommit=True) as db, logged_in(fresh_server) as waiter:
         db.execute("CREATE TABLE counts (id int PRIMARY KEY, n int); INSERT INTO counts VALUES (1, 0)")
-        db.execute("SET crescando.lock_idle_timeout = 0; BEGIN; UPDATE counts SET n = n + 1")
+        db.execute("BEGIN; UPDATE counts SET n = n + 1")
         waiter.run(enable(TRANSACTION))
         assert sqlstates(waiter.run("UPDATE counts SET n = n + 10 WHERE id = 1")) == ["25P04"]
         db.execute("COMMIT")

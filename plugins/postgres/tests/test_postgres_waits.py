@@ -74,7 +74,7 @@ class Clients:
         self._stack.callback(connection.close)
         self._stack.callback(connection.execute, "ROLLBACK; SELECT pg_advisory_unlock_all()")
         self._stack.callback(connection.cancel_safe)
-        connection.execute("SET crescando.lock_idle_timeout = 0; SET statement_timeout = '20s'")
+        connection.execute("SET statement_timeout = '20s'")
         return connection
 
     def waiting(self, connection, statement):

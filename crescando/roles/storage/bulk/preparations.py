@@ -89,8 +89,7 @@ class Preparations:
         if isinstance(message, Waiting):
             if not message.is_holder and len(self._waiters) + len(message.tables) <= REQUESTS_MAX:
                 self._waiters.update(((table, peer), now_s + WAIT_S) for table in message.tables)
-            is_waiting = any(table in message.tables for table, _ in self._waiters)
-            self._to_send.append((peer, BranchReply(message.request, "ready", is_waiting=is_waiting)))
+            self._to_send.append((peer, BranchReply(message.request, "ready")))
             return
         if isinstance(message, Estimate):
             if len(self._estimates) < REQUESTS_MAX and (write := self._decoded(message.write)):

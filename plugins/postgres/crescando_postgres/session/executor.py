@@ -92,7 +92,7 @@ class Executor:
         self._store, self._output, self._shared = store, output, shared
         self._has_revoked, self._is_embedded = False, store.sql_runner().has_replica
         store.locking.is_default = True
-        self._locking, self._runner = store.locking, store.sql_runner()
+        self._runner = store.sql_runner()
         self.locks = AdvisoryLocks(store, self._warn)
         self.interrupts = Interrupts()
         self.settings = Settings(user, login, is_read_only, self._warn, store)
@@ -263,8 +263,6 @@ class Executor:
             return self._complete(plan, parameters, replan, error)
         if type(started) not in _RESULTS:
             return self._complete(plan, parameters, replan, started)
-        if transaction.is_open:
-            self._locking.active_s = monotonic()
         return self._result(plan, parameters, started)
 
     async def _complete(
@@ -286,7 +284,7 @@ class Executor:
             try:
                 if translated.kind == "ddl":
                     return await self._change_schema(plan, parameters)
-                self._locking.active_s, session = inf, None
+                session = None
                 try:
                     if started is None:
                         self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
@@ -297,7 +295,7 @@ class Executor:
                     if session is not None:
                         await self._apply_effects(session)
                 finally:
-                    self._locking.active_s, started = monotonic(), None
+                    started = None
                 return self._result(plan, parameters, outcome)
             except TableChangedError:
                 pass

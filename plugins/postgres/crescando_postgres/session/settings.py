@@ -29,9 +29,6 @@ CUSTOM_SETTINGS_MAX = 200
 VALUE_LENGTH_MAX = 16_384
 
 
-LOCK_IDLE_TIMEOUT = "crescando.lock_idle_timeout"
-"""How long a transaction can be idle before it loses its row locks to a waiter."""
-
 ROLE_SETTINGS = ("role", "session_authorization")
 
 _ROLE_OID, _SESSION_OID = "OID of role", "OID of session_authorization"
@@ -180,7 +177,6 @@ _SIZES_WITHOUT_EFFECT = {
 }
 _DURATIONS = {
     **dict.fromkeys((*SESSION_TIMEOUTS, "lock_timeout", "statement_timeout", MAX_LAG), "0"),
-    LOCK_IDLE_TIMEOUT: "10s",
     # The server detects lost clients and deadlocks whatever these are.
     "client_connection_check_interval": "0",
     "deadlock_timeout": "1s",
@@ -361,8 +357,8 @@ class Settings:
     def restore(self, state: State) -> None:
         """Make `state` the current one."""
         self.state = state
-        self.timeout_s, self._locking.timeout_s, self._locking.idle_s, self.max_lag_s = map(
-            self.seconds, ("statement_timeout", "lock_timeout", LOCK_IDLE_TIMEOUT, MAX_LAG)
+        self.timeout_s, self._locking.timeout_s, self.max_lag_s = map(
+            self.seconds, ("statement_timeout", "lock_timeout", MAX_LAG)
         )
         self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self._store.reuse = self.get("crescando.reuse") == "on"
