@@ -19,6 +19,7 @@ from weakref import WeakMethod
 from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.backend.snapshots import Waiter
 from crescando.client.futures.promise import fail, resolve, then
+from crescando.client.futures.waiting import DefaultTimeout
 from crescando.common.threads import Future
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
@@ -52,6 +53,8 @@ class PausingBackend(ReconnectingBackend):
         paused: Event,
     ) -> None:
         self._paused = paused
+        self.since_opening_s: Callable[[], float] = lambda: inf
+        """Returns how long ago a holder was last reading the rows."""
         self._config: StoreConfig | None = None
         """The configuration after the last step."""
         self._is_excused = self._was_excused = False
@@ -151,7 +154,7 @@ class PausingBackend(ReconnectingBackend):
             self._after_turn(core)
 
     def _tick(self) -> None:
-        if self._loop.scheduler.now_s() > self._in_doubt_until_s:
+        if self._has_passed(self._in_doubt_until_s):
             self._resolve(lambda *_: None)
         super()._tick()
 
@@ -169,6 +172,15 @@ class PausingBackend(ReconnectingBackend):
         return is_in_use or self._is_pinning or bool(self._pins)
 
     # Holding work.
+
+    def _silent_s(self) -> float:
+        return min(super()._silent_s(), self.since_opening_s())
+
+    def _has_passed(self, deadline_s: float) -> bool:
+        """Without a timeout, work is held while a successor reads the rows, and as long again as usual."""
+        if isinstance(self.timeout_s, DefaultTimeout):
+            deadline_s = max(deadline_s, self._deadline_s() - self.since_opening_s())
+        return super()._has_passed(deadline_s)
 
     def _timeout_error(self) -> OperationError:
         error = DeadlineError(

@@ -141,7 +141,10 @@ class ReconnectingBackend(LoopBackend):
         """See `Backend.session_timeout`."""
         if not isinstance(timeout_s, DefaultTimeout):
             return timeout_s
-        return DefaultTimeout.of(lambda: self._loop.scheduler.now_s() - self.core.responded_s)
+        return DefaultTimeout.of(self._silent_s)
+
+    def _silent_s(self) -> float:
+        return self._loop.scheduler.now_s() - self.core.responded_s
 
     # Holding and sending.
 
@@ -171,6 +174,9 @@ class ReconnectingBackend(LoopBackend):
     def _deadline_s(self) -> float:
         # Slightly early, so that a wait with the default timeout reports "no" rather than "unknown".
         return self._loop.scheduler.now_s() + max(HOLD_S_MIN, outage_limit_s(self.timeout_s) - 3 * TICK_S)
+
+    def _has_passed(self, deadline_s: float) -> bool:
+        return deadline_s <= self._loop.scheduler.now_s()
 
     def _send(self, work: _Work) -> None:
         if isinstance(work, _Control):
@@ -326,7 +332,7 @@ class ReconnectingBackend(LoopBackend):
         self._is_ticking = False
         if self._is_connected or not self._pump.is_running:
             return
-        while self._held and self._held[0][0] <= self._loop.scheduler.now_s():
+        while self._held and self._has_passed(self._held[0][0]):
             self._reject(self._held.popleft()[1], self._timeout_error())
         self._search()
 

@@ -45,6 +45,8 @@ class State(IntEnum):
     BUSY = 2
     QUIET = 3
     """It has reached a point in the pause at which the holder could exit."""
+    OPENING = 4
+    """It has become the holder, and is reading the rows. Unless it is suspended, it keeps renewing this."""
 
 
 class Status(NamedTuple):

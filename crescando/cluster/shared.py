@@ -11,14 +11,14 @@ from __future__ import annotations
 import math
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from crescando.backend.pausing import PausingBackend
-from crescando.client.futures.waiting import outage_limit_s
+from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.cluster.handover import POLL_S, Phase, Stage, State
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.remote import RemoteCluster, parse_url
@@ -61,6 +61,9 @@ YIELD_S = 0.5
 
 STEADY_S = 2.0
 """A program whose last holder has lasted less than this does not yield again."""
+
+RENEW_S = 0.25
+"""How often a holder that is reading the rows renews its status, and the others look for that."""
 
 _NO_HOLDER = Phase(0)
 
@@ -105,6 +108,8 @@ class Participant:
         """When the holder has served this process; None afterwards."""
         self._yield_s = 0.0
         self._vacant_s = math.inf
+        self._opening_s = self._opening_checked_s = -math.inf
+        """When a holder was last known to be reading the rows, and when this process last looked."""
         self._leaving = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -140,10 +145,15 @@ class Participant:
             self._resign(timeout_s)
             self._locks.close()
 
+    def since_opening_s(self) -> float:
+        """Return how long ago a holder was last reading the rows, which is work and not an outage."""
+        return time.monotonic() - self._opening_s
+
     def _connect(self) -> SharedCluster | None:
         patience_s, cause = max(outage_limit_s(self.timeout_s), JOIN_S), None
         deadline_s = time.monotonic() + patience_s
-        while time.monotonic() < deadline_s:
+        has_deadline = not isinstance(self.timeout_s, DefaultTimeout)
+        while time.monotonic() < deadline_s or (not has_deadline and self.since_opening_s() < patience_s):
             self._attachment = self._attach()
             if self._is_command and self.held is not None:
                 return None
@@ -158,7 +168,7 @@ class Participant:
             time.sleep(2 * POLL_S)
         raise DeadlineError(
             f"the process that holds {self.root} has not responded within {patience_s:g} s; resume or end "
-            "it, or raise timeout_s if it is still reading the rows"
+            "it, or omit timeout_s if it is still reading the rows"
         ) from cause
 
     def _attach(self) -> Attachment | None:
@@ -166,13 +176,37 @@ class Participant:
         self._locks.report(_NO_HOLDER, State.WAITING)
         if self.held is None and self._is_next() and self._locks.try_to_hold():
             try:
-                self.held = self._start(report_outcomes=self._locks.report_outcomes)
+                with self._showing_progress():
+                    self.held = self._start(report_outcomes=self._locks.report_outcomes)
                 self._serve(self.held)
             except BaseException:
                 self._resign(RETRY_S)
                 raise
             logger.info("this process holds %s", self.root)
+        elif time.monotonic() >= self._opening_checked_s + RENEW_S:
+            self._opening_checked_s = time.monotonic()
+            renewals_s = [each.renewed_s for each in self._locks.others() if each.state == State.OPENING]
+            self._opening_s = max([self._opening_s, *renewals_s])
         return self._locks.attach(self._transport)
+
+    @contextmanager
+    def _showing_progress(self) -> Iterator[None]:
+        """Keep this participant's status at `State.OPENING`, so that no call without a timeout gives up."""
+        is_open = threading.Event()
+
+        def renew() -> None:
+            while not is_open.wait(RENEW_S):
+                self._opening_s = time.monotonic()
+                self._locks.report(_NO_HOLDER, State.OPENING)
+
+        thread = threading.Thread(target=renew, name="crescando-opening", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            is_open.set()
+            thread.join()
+            self._locks.report(_NO_HOLDER, State.WAITING)
 
     def _serve(self, held: Held) -> None:
         try:
@@ -350,6 +384,7 @@ class SharedCluster(RemoteCluster):
         make_core = partial(self._make_core, SingleRunClient)
         backend = PausingBackend(make_core, self._discover, self._loop, self._transport, ended, self._paused)
         participant = self._participant
+        backend.since_opening_s = participant.since_opening_s
         backend.is_guest = lambda: participant.held is None
         if (held := participant.held) is not None:
             held._sessions.allow_direct_reads(backend)

@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from random import Random
+from subprocess import PIPE
 from types import SimpleNamespace
 
 import pytest
@@ -65,6 +66,38 @@ def test_a_write_in_flight_takes_effect_once(path, is_logged):
         assert (result.affected, result.returned.rows()) == (1, [(1, True)])
         assert store.cluster.is_holder
         assert value(store, "SELECT sum(n) FROM counters") == 1
+
+
+SLOW_OPENING = """
+import sys, time, crescando
+from crescando.cluster.sharing_locks import SharingLocks
+report = SharingLocks.report_outcomes
+def slowly(locks, recovery):
+    print("opening", flush=True)
+    time.sleep(5)
+    report(locks, recovery)
+SharingLocks.report_outcomes = slowly
+with crescando.open(sys.argv[1], shared=True):
+    sys.stdin.readline()
+"""
+
+
+def test_calls_wait_for_a_successor_that_reads_many_rows(path, monkeypatch):
+    command = [sys.executable, "-c", SLOW_OPENING, str(path)]
+    with ExitStack() as stack:
+        with holder_process(path) as holder:
+            store = stack.enter_context(never_holding(path))
+            holder.kill()
+        successor = stack.enter_context(subprocess.Popen(command, stdin=PIPE, stdout=PIPE, text=True))
+        assert successor.stdout.readline() == "opening\n"
+        with monkeypatch.context() as patch, ThreadPoolExecutor(1) as thread:
+            patch.setattr("crescando.client.futures.waiting.OUTAGE_S", 4.0)
+            patch.setattr("crescando.backend.reconnecting.HOLD_S_MIN", 0.0)
+            patch.setattr("crescando.cluster.shared.JOIN_S", 0.0)
+            joining = thread.submit(never_holding, path)
+            assert store.sql(INCREMENT).affected == 1
+            joining.result().close()
+        store.close()
 
 
 def test_a_lost_receipt_is_detected(path, monkeypatch):
