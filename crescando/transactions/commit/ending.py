@@ -43,10 +43,11 @@ class Ending:
 
     def in_round(self, rounds: Rounds, locker: Locker) -> Steps[int] | None:
         """Return the steps of the commit, or None if it cannot join a round."""
-        effects = Effects(locker, locker.listed(), sessions=self._sender.home.sessions)
+        effects = Effects(locker, [], sessions=self._sender.home.sessions)
         for each in self._overlays:
             if each.layout.schema.fence is not None or not each.share(effects):
                 return None
+        effects.locks = locker.listed()  # Only now, since a large transaction would list them twice.
         return None if effects.is_empty else self.claiming(self._share(rounds, locker, effects))
 
     def _share(self, rounds: Rounds, locker: Locker, effects: Effects) -> Steps[int]:
