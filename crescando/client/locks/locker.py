@@ -15,7 +15,7 @@ Invariants:
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain, islice, repeat
 from typing import Any, Protocol, cast
 
@@ -266,6 +266,11 @@ class Locker(Requester):
         """Cache what was read under a lock, until `revert` releases that lock."""
         self._undo.append((cache, key, cache.get(key, _ABSENT)))
         cache[key] = value
+
+    def remember_all(self, cache: dict[Any, Any], values: Mapping[Any, Any]) -> None:
+        """Like `remember`, for many keys."""
+        self._undo.extend(zip(repeat(cache), values, map(cache.get, values, repeat(_ABSENT))))
+        cache.update(values)
 
     def mark(self) -> int:
         """Return the current state, for `revert`."""
