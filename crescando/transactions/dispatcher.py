@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec.structs import replace
+
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import combine_writes, writes_of
@@ -88,6 +90,8 @@ class TransactionDispatcher(Dispatcher):
     """The `READER` of the latest `mark_reads`, until a statement begins in another context."""
     draft: Draft | None = None
     """Set at its first DDL that rolls back."""
+    on_end: Callable[[], None] | None = None
+    """Called once the transaction has released its locks; possibly again, and in any thread."""
 
     def __init__(
         self,
@@ -329,6 +333,10 @@ class TransactionDispatcher(Dispatcher):
         self._sender.adopt_snapshot(snapshot)
         self._work.needs_snapshot, self._has_begun = False, True
 
+    def on_rollback(self, undo: Callable[[], None]) -> None:
+        """Have a rollback, also to an earlier savepoint, undo the change of a setting."""
+        self._work.setting_undo.append(undo)
+
     def check_writable(self) -> None:
         """See `Dispatcher.check_writable`."""
         if self._home.is_read_only:
@@ -520,6 +528,29 @@ class TransactionDispatcher(Dispatcher):
             self._queue.append(statement := QueuedStatement(steps, is_write))
         self.advance()
         return [StatementFlight(self, statement, index) for index in range(len(parts))]
+
+    def send_batch(
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> OperationFuture:
+        """Queue the writes of a write batch, on any tables, as one atomic statement."""
+        self.check_usable()
+        self.check_writable()
+        self.has_written, own = True, Savepoints(self._work, [], [])
+
+        def steps() -> Steps[list[Any]]:
+            own.submit("savepoint", "")()
+            outcomes: list[WriteOutcome] = []
+            try:
+                for request, source, values in zip(requests, sources, inputs, strict=True):
+                    outcomes += yield from self._runner.execute(None, [[request]], [source], [values], True)
+            except Exception:
+                self._work.blind.clear()
+                own.submit("rollback to", "")()
+                raise
+            counts = (replace(x, step=step) for step, each in enumerate(outcomes) for x in each.counts)
+            return [WriteOutcome(outcomes[-1].position, tuple(counts))]
+
+        return self._enqueue(steps(), True)
 
     def send_together(self, requests: Sequence[Request]) -> OperationFuture:
         """Queue reads of any tables as one statement that sees a single state."""
@@ -827,6 +858,11 @@ class TransactionDispatcher(Dispatcher):
             yield from self.verify_steps()
             raise
         self._is_ended = True
+        position = yield from self._complete()
+        self._work.setting_undo.clear()
+        return position
+
+    def _complete(self) -> Steps[int | None]:
         try:
             return (yield from complete(self._work, has_writes=True))
         except TransactionTooLargeError:
@@ -900,6 +936,10 @@ class TransactionDispatcher(Dispatcher):
                 self._runner.generation.settle()
             if self._work.anticipation is not None:
                 self._work.anticipation.settle_claims()
+            if self._work.setting_undo:
+                self._work.undo_settings()
+            if self.on_end is not None:
+                self.on_end()
         self._finalizer.disarm()
 
 

@@ -54,7 +54,7 @@ def is_starved(home: Dispatcher, table_id: int, start_s: float, n_conflicts: int
 
 def statement_mode(home: Dispatcher) -> Mode:
     """Return the mode of a write's own transaction. With row locks it waits, so others cannot starve it."""
-    return Mode("read committed") if home.locking.is_default else DEFAULT_MODE
+    return Mode("read committed") if home.observes_locks else DEFAULT_MODE
 
 
 class RetryPolicy:
@@ -69,11 +69,18 @@ class RetryPolicy:
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.commit_timeout_s = max(timeout_s, home.timeout_s)
 
+    @property
+    def _takes_locks(self) -> bool:
+        """Whether an attempt must wait for the rows of others. It could not wait for the caller's BEGIN."""
+        home = self._home
+        return not self._next_mode.is_read_only and home.joined() is home and home.observes_locks
+
     def begin(self) -> TransactionDispatcher:
         """Begin the next attempt."""
         from crescando.transactions.dispatcher import TransactionDispatcher
 
-        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s, self._next_mode)
+        mode = self._next_mode.with_locks if self._takes_locks else self._next_mode
+        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s, mode)
         if self._timeout_s < self._home.timeout_s:
             # A handle waits for the session's longer timeout, so a timer must enforce the deadline.
             self._watch(weakref.ref(dispatcher), WATCH_S)

@@ -92,6 +92,8 @@ class Workspace:
         self.overlays: dict[str, Overlay] = {}
         self.read_point = ReadPoint(self.sender, self.overlays.values())
         self.blind = BlindUpdates()
+        self.setting_undo: list[Callable[[], None]] = []
+        """Restores the settings that the transaction has changed, the latest last."""
         self.n_writing = 0
         """The nesting depth of the writes that depend on the current reads."""
         self.fatal: Exception | None = None
@@ -128,6 +130,12 @@ class Workspace:
     def is_overdue(self) -> bool:
         """Whether only an `overdue` write stops it."""
         return self.overdue is not None and self.fatal is self.overdue
+
+    def undo_settings(self, n_kept: int = 0) -> None:
+        """Undo all but the first changes of settings."""
+        undone, self.setting_undo[n_kept:] = self.setting_undo[n_kept:], []
+        for undo in reversed(undone):
+            undo()
 
     def use_draft(self) -> Draft:
         """Return the `draft`, whose catalog the transaction then uses."""

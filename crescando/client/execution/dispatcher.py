@@ -109,6 +109,9 @@ class WriteOrder(Protocol):
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write in the session's order."""
 
+    def submit_plain(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+        """Submit operations without rules, whose writes must wait for the row locks of others."""
+
     def needs_planning(self, request: Request) -> bool:
         """Return whether an atomic write to a table without rules must be passed to `submit`."""
 
@@ -136,6 +139,33 @@ class ViewPlanner:
     """Returns the new definitions of the views that must follow a table from one version to the next."""
     is_readable: Callable[[Dispatcher, Catalog, TableSchema], bool]
     """Returns whether a view's query is valid in a catalog."""
+
+
+class LockUse:
+    """Decides whether the sessions of one store must look for row locks before they write.
+
+    They must from the first write that meets an open BEGIN. Switching back would let a write that has just
+    been found free overtake the locks of each later BEGIN.
+
+    Attributes
+    ----------
+    blocks : set
+        The open transactions that BEGIN has started in those sessions.
+    is_observed : bool
+        Whether a write has met one.
+    """
+
+    __slots__ = ("blocks", "is_observed")
+
+    def __init__(self) -> None:
+        self.blocks: set[Hashable] = set()
+        self.is_observed = False
+
+    def must_observe(self) -> bool:
+        """Return whether a write outside those transactions must look for locks."""
+        if self.blocks:
+            self.is_observed = True
+        return self.is_observed
 
 
 class PrivateTables(Protocol):
@@ -240,6 +270,12 @@ class Dispatcher:
     preparation_observer: PreparationObserver | None = None
     """On `root`, set by the shell while it runs a statement."""
 
+    lock_use: LockUse | None = None
+    """Set by the session on its own dispatcher."""
+
+    find_block: Callable[[], Dispatcher | None] | None = None
+    """Returns the transaction that the caller has opened with BEGIN. The session sets it at its first one."""
+
     order: WriteOrder
     """Set by the session."""
 
@@ -268,6 +304,29 @@ class Dispatcher:
     def root(self) -> Dispatcher:
         """The dispatcher of the session that owns the backend; it differs from `home` in a subsession."""
         return self if self.home is self else self.home.root
+
+    @property
+    def session(self) -> Dispatcher:
+        """The dispatcher that has the settings of the session; it differs from `home` after BEGIN."""
+        return self if self.home is self else self.home.session
+
+    def joined(self) -> Dispatcher:
+        """Return the dispatcher for a call of the table API, which takes part in the caller's BEGIN."""
+        return self if self.find_block is None else self.find_block() or self
+
+    def refuse_in_block(self, what: str, alternative: str) -> None:
+        """Refuse a call that the ROLLBACK of the caller's BEGIN could not undo."""
+        if self.joined() is not self:
+            raise StatementError(
+                f"{what} cannot be part of the transaction that BEGIN has opened; "
+                f"use {alternative}, or end the transaction first",
+                sqlstate="25001",
+            )
+
+    @property
+    def observes_locks(self) -> bool:
+        """On `home`, whether the writes outside a transaction wait for the row locks of others."""
+        return self.locking.is_default or ((use := self.root.lock_use) is not None and use.must_observe())
 
     @cached_property
     def sessions(self) -> tuple[int, ...]:
@@ -441,7 +500,10 @@ class Dispatcher:
             if operations:
                 self.backend.throttle()
             try:
-                self.backend.submit_batch(requests[span], sent)
+                if self.lock_use is not None and _has_writes(distinct) and self.lock_use.must_observe():
+                    self.order.submit_plain(requests[span], sent)
+                else:
+                    self.backend.submit_batch(requests[span], sent)
             except ClosedError as error:
                 if not operations:
                     raise
@@ -460,6 +522,8 @@ class Dispatcher:
             (request,) = without_reuse((request,))
         if _has_rules(request, self):
             self.order.submit(request, pending)
+        elif request.shape.kind is not _READ and self.lock_use is not None and self.lock_use.must_observe():
+            self.order.submit_plain((request,), (pending,))
         else:
             self.backend.submit_batch((request,), (pending,), may_defer=True)
 
@@ -484,6 +548,10 @@ class Dispatcher:
         elif _has_rules(request, self):
             sent.shape = request.shape
             self.order.submit(request, sent)
+            return sent
+        elif (use := self.lock_use) is not None and (use.is_observed or (use.blocks and use.must_observe())):
+            sent.shape = request.shape
+            self.order.submit_plain((request,), (sent,))
             return sent
         self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
@@ -606,6 +674,10 @@ def _resume_soon(loop: AbstractEventLoop, steps: Steps[None], _: object = None) 
 
 
 _READ = Kind.READ
+
+
+def _has_writes(requests: Iterable[Request]) -> bool:
+    return any(each.shape.kind is not _READ for each in requests)
 
 
 def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = False) -> bool:

@@ -51,6 +51,45 @@ class SubsessionDispatcher(Dispatcher):
         return self._root
 
 
+class BlockHome(Dispatcher):
+    """The `home` of the transactions that threads and tasks open with BEGIN on one session.
+
+    It has the session's settings, but its own `order`: a write in the session's may be waiting for the locks
+    of such a transaction, which must not queue behind it.
+    """
+
+    def __init__(self, session: Dispatcher) -> None:
+        super().__init__(session.unordered.backend, session.timeout_s)
+        self._session, self.statements, self.lock = session, session.statements, session.lock
+        self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
+        self.reuse, self.sessions, self.is_read_only = session.reuse, session.sessions, session.is_read_only
+        self.current_values, self.atomic_statements = session.current_values, session.atomic_statements
+
+    @property
+    def root(self) -> Dispatcher:
+        """See `Dispatcher.root`."""
+        return self._session.root
+
+    @property
+    def session(self) -> Dispatcher:
+        """See `Dispatcher.session`."""
+        return self._session
+
+    @property
+    def observes_locks(self) -> bool:
+        """True, since its transactions take locks."""
+        return True
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the session is closed."""
+        return self._session.is_closed
+
+    def check_usable(self) -> None:
+        """See `Dispatcher.check_usable`."""
+        self._session.check_usable()
+
+
 class _RefusingWrites(Dispatcher):
     """Refuses writes and DDL; a `_ReadOnlyBackend` refuses the other changes."""
 

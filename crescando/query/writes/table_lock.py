@@ -24,7 +24,7 @@ def locked_for_write(run: StatementRun, table: TableSchema) -> Iterator[None]:
         is_needed = dispatcher.mode.locks and dispatcher.mode.is_read_committed
         locks = dispatcher.statement_locks() if is_needed else None
     else:
-        locks = TableLocks(dispatcher, None, is_lasting=True) if dispatcher.locking.is_default else None
+        locks = TableLocks(dispatcher, None, is_lasting=True) if dispatcher.observes_locks else None
     if locks is None:
         yield
         return

@@ -38,7 +38,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
 from crescando.common.threads import Future, new_mutex
 from crescando.engine.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.transactions.atomic.infallible import depends_on_parameters, returns_one_row
 from crescando.transactions.atomic.returned_size import needs_measuring
 from crescando.transactions.atomic.speculative import Speculation
@@ -126,15 +126,29 @@ class SessionOrder:
             if self._session.backend is self._backend:
                 if send_unless_locked(self._session, planned.requests[0], planned.call):
                     return
-            elif not self._session.locking.is_default:  # It would be sent after the check for locks.
+            elif not self._session.observes_locks:  # It would be sent after the check for locks.
                 self._enqueue(planned)
                 return
             planned = AtomicWrite(self._unordered, planned.requests[0], pending, generation)
         self._enqueue(planned, has_keys=planned.has_claims)
 
+    def submit_plain(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+        """Submit operations without rules. Unless their tables have locks, that takes no planning."""
+        backend, is_single = self._backend, len(requests) == 1
+        distinct = requests[:1] if isinstance(requests, RequestBatch) else requests
+        send = partial(backend.submit_batch, requests, pendings, may_defer=is_single)
+        tables = [x.schema.id for each in distinct for x in each.steps or (each,) if x.schema is not None]
+        if self._session.backend is backend and backend.locks.unless_locked(tables, send):
+            return
+        for request, pending in zip(requests, pendings, strict=True):
+            if _is_statement(request) and request.shape.kind is not Kind.READ:
+                self.submit(request, pending)
+            else:
+                self.submit_batch((request,), (pending,))
+
     def needs_planning(self, request: Request) -> bool:
         """Return whether an atomic write to a table without rules must be passed to `submit`."""
-        if request.entry or request.load or type(request.shape) is not Shape:
+        if not _is_statement(request):
             return False
         if self._session.locking.is_default or request.steps or request.arbiters is not None:
             return True
@@ -317,7 +331,7 @@ class SessionOrder:
             if cast("Pending", sent[-1].sent).done():
                 self._start(list(sent))
             return False
-        if not self._waiting:
+        if not self._waiting or (sent and _has_failed(sent[-1])):
             return False
         entry = self._waiting[0]
         if (cancelled := _cancelled(entry)) is not None:
@@ -401,7 +415,7 @@ class SessionOrder:
         pending = entry.pending
         try:
             planned = self._planned(entry.generation, entry.request, pending)
-            if isinstance(planned, _Held) and self._session.locking.is_default:
+            if isinstance(planned, _Held) and self._session.observes_locks:
                 planned = AtomicWrite(self._unordered, planned.requests[0], pending, entry.generation)
             self._waiting[0] = planned
         except Exception as error:  # noqa: BLE001  # The waiter receives it.
@@ -479,6 +493,11 @@ class SessionOrder:
             self._paused.discard(paused)
 
 
+def _is_statement(request: Request) -> bool:
+    """Return whether an operation is the application's, rather than a step of a commit or a load."""
+    return not (request.entry or request.load) and type(request.shape) is Shape
+
+
 def _measurable(entry: _Entry) -> Sequence[Request]:
     """Return the requests of an entry, or none if later writes can be measured only after it has run."""
     if isinstance(entry, AtomicWrite):
@@ -486,6 +505,11 @@ def _measurable(entry: _Entry) -> Sequence[Request]:
     if isinstance(entry, _Held) and not any(each.entry or each.load for each in entry.requests):
         return entry.requests
     return ()
+
+
+def _has_failed(write: AtomicWrite) -> bool:
+    """Return whether a write needs a further attempt, as after a lock, which no later one may overtake."""
+    return write.sent is not None and write.sent.done() and write.sent.exception() is not None
 
 
 def _cancelled(entry: _Entry) -> Pending | None:

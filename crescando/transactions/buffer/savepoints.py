@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 class _Savepoint:
     name: str
     n_handles: int
+    n_settings: int
     deferral: DeferralMark | None = None
     is_set: bool = False
     n_failed: int = 0
@@ -49,7 +50,8 @@ class Savepoints:
     def submit(self, verb: str, name: str) -> Callable[[], None]:
         """Begin a ``savepoint``, ``release`` or ``rollback to``; return the part that runs in order."""
         if verb == "savepoint":
-            self._stack.append(savepoint := _Savepoint(name, len(self._handles)))
+            savepoint = _Savepoint(name, len(self._handles), len(self._work.setting_undo))
+            self._stack.append(savepoint)
             return partial(self._mark, savepoint)
         index = next((at for at in reversed(range(len(self._stack))) if self._stack[at].name == name), None)
         if index is None:
@@ -60,6 +62,7 @@ class Savepoints:
             del self._stack[index:]
             return lambda: None
         del self._stack[index + 1 :], self._handles[self._stack[index].n_handles :]
+        self._work.undo_settings(self._stack[index].n_settings)
         return partial(self._revert, self._stack[index])
 
     def _mark(self, savepoint: _Savepoint) -> None:

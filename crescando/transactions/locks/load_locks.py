@@ -52,7 +52,7 @@ class LoadLocks:
         on_claimed: Callable[[LoadPlan], None] = lambda _: None,
     ) -> None:
         self._session, self._check, self._on_claimed = session, check, on_claimed
-        is_alone = session.draft is None and session.home.locking.is_default
+        is_alone = session.draft is None and session.home.observes_locks
         self._own = StatementLocks(session) if is_alone else None
         self._locks = locks or self._own
         self._holder = None if self._locks is None else self._locks.holder

@@ -98,7 +98,7 @@ class LargeChange(SchemaChange):
     ) -> None:
         super().__init__(session, timeout_s, f"the write to table {table.name!r}")
         self.session, self.check, self.takes_turn = session, check, takes_turn
-        self.is_serializable = not session.locking.is_default
+        self.is_serializable = not session.observes_locks
         """Whether the other tables that the statement reads must stay unchanged until its commit."""
 
     @cached_property
