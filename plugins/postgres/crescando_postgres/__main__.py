@@ -142,7 +142,7 @@ def make_parser() -> argparse.ArgumentParser:
             type=parse,
             metavar="N" if parse is _count else "SECONDS",
             default=value,
-            help=f"{meaning} (default: {value:g})",
+            help=meaning if value is None else f"{meaning} (default: {value:g})",
         )
     return parser
 

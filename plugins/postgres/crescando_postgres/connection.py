@@ -13,6 +13,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.common.logs import get_logger
 from crescando_postgres import auth, messages
 from crescando_postgres.eager import EagerReader, more_input
@@ -43,8 +44,8 @@ GRACE_S = 5.0
 # A client with a long pipeline yields to the others once it has exceeded both of these.
 _TURN_MESSAGES, _TURN_S = 8, 0.001
 
-# The store's own deadline must not end a statement: statement_timeout and cancellation do.
-_STORE_TIMEOUT_S = 86_400.0
+PAUSE_S_MAX = 300.0
+"""How long a client may pause within a large message, unless the stall timeout is set."""
 
 _CANCEL_REQUEST, _SSL_REQUEST, _GSS_REQUEST = 80877102, 80877103, 80877104
 _VERSION_3_2 = 3 << 16 | 2
@@ -199,11 +200,12 @@ class Connection(asyncio.BufferedProtocol):
             # Read up to the end of the stream, which is already in the kernel's buffer.
             self._input_limit = len(self._input) + self._limits.max_message_bytes
             self._resume_reading()
-        if self._output.is_blocked or (self._charged_bytes and self._reader.is_waiting):
+        is_in_message = self._charged_bytes and self._reader.is_waiting
+        if is_in_message or (self._output.is_blocked and self._limits.stall_timeout_s):
             progress = transport.get_write_buffer_size(), self._charged_bytes
             if progress != self._progress:
                 self._progress, self._progress_at = progress, now
-            elif now - self._progress_at > self._limits.stall_timeout_s:
+            elif now - self._progress_at > (self._limits.stall_timeout_s or PAUSE_S_MAX):
                 _log.warning("closing the stalled connection from %s", self._peer)
                 self.end(PgError("08006", "terminating connection because the client has stalled"))
         else:
@@ -374,9 +376,7 @@ class Connection(asyncio.BufferedProtocol):
         output.process_id = server.admit(self)
         output.write(messages.backend_key_data(output.process_id, self._cancel_key))
         is_read_only = parameters["user"] == auth.READ_ONLY_USER
-        subsession = server.store.subsession(
-            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, sequential=True
-        )
+        subsession = server.store.subsession(timeout_s=TIMEOUT_S_MAX, read_only=is_read_only, sequential=True)
         try:
             self._session = Session(
                 subsession,

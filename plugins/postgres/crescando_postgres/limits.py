@@ -26,8 +26,9 @@ class Limits:
         Size of one message, such as a statement or its parameters. A larger one closes the connection.
     max_buffered_bytes : int
         Total size of the messages over 64 KiB that are being received or processed.
-    stall_timeout_s : float
-        Time for which a client may leave its output unread, or pause within a message over 64 KiB.
+    stall_timeout_s : float, optional
+        Time for which a client may leave its output unread, or pause within a message over 64 KiB. By
+        default, only the latter is limited, to five minutes, since other clients may need its buffer.
     """
 
     max_connections: int = 2000
@@ -35,11 +36,13 @@ class Limits:
     login_timeout_s: float = 30.0
     max_message_bytes: int = 64 * MIB
     max_buffered_bytes: int = 512 * MIB
-    stall_timeout_s: float = 300.0
+    stall_timeout_s: float | None = None
 
     def __post_init__(self) -> None:
         for field in fields(self):
             value = getattr(self, field.name)
+            if value is None and field.default is None:
+                continue
             if not isinstance(value, int | float) or not 0 < value < math.inf:
                 raise SpecError(f"{field.name} must be a positive number, not {value!r}")
         if self.max_buffered_bytes < self.max_message_bytes:

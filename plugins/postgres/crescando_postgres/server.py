@@ -7,6 +7,7 @@ import concurrent.futures
 import secrets
 import threading
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
@@ -191,7 +192,7 @@ class Server:
 
     def _check(self) -> None:
         """Enforce all timeouts with one timer, which costs less than a timer for each message."""
-        interval_s = min(_CHECK_INTERVAL_S, self.limits.login_timeout_s, self.limits.stall_timeout_s)
+        interval_s = min(_CHECK_INTERVAL_S, self.limits.login_timeout_s, self.limits.stall_timeout_s or inf)
         self._timer = asyncio.get_running_loop().call_later(interval_s, self._check)
         now = self._monitor.heartbeat_s = monotonic()
         for connection in (*self._pending, *self._admitted.values()):

@@ -153,6 +153,17 @@ def test_a_client_that_does_not_read_is_paused_and_can_resume(server, probe):
         assert all(client.read(len(BIG_RESPONSE)) == BIG_RESPONSE for _ in range(300))
 
 
+def test_by_default_only_a_pause_within_a_message_is_limited(server, monkeypatch):
+    monkeypatch.setattr("crescando_postgres.connection.PAUSE_S_MAX", 0.0)
+    with logged_in(server) as reader, logged_in(server) as sender:
+        reader.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        reader.send(query("BIG") * 300)
+        wait_until(lambda: any(each._output.is_blocked for each in list(server.server._admitted.values())))
+        sender.send(frame(b"d", b"x" * 200 * KIB)[:-1])
+        assert sqlstates(sender.receive()) == ["08006"]
+        assert all(reader.read(len(BIG_RESPONSE)) == BIG_RESPONSE for _ in range(300))
+
+
 def test_a_client_that_never_reads_is_disconnected(serve, probe):
     server = serve(stall_timeout_s=0.03)
     with logged_in(server) as client:
