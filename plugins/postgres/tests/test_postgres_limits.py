@@ -153,7 +153,7 @@ def test_a_client_that_does_not_read_is_paused_and_can_resume(server, probe):
         assert all(client.read(len(BIG_RESPONSE)) == BIG_RESPONSE for _ in range(300))
 
 
-def test_by_default_only_a_pause_within_a_message_is_limited(server, monkeypatch):
+def test_by_default_only_a_pause_within_a_message_is_limited(server, probe, monkeypatch):
     monkeypatch.setattr("crescando_postgres.connection.PAUSE_S_MAX", 0.0)
     with logged_in(server) as reader, logged_in(server) as sender:
         reader.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
