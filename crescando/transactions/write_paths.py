@@ -27,6 +27,9 @@ from crescando.transactions.merging.errors import BusyTableError, UnmergeableErr
 OWN_ROWS = 256
 """A transaction loads a larger query result into a table that it has created, since that needs no fork."""
 
+CLAIMED_ROWS = 256
+"""A larger request claims its rows if its tables have locks. A smaller one locks them in a transaction."""
+
 LARGE_ROWS = 10_000
 """A statement is staged if the client would have to handle more rows."""
 

@@ -49,6 +49,7 @@ from crescando.transactions.atomic.write import is_plain
 from crescando.transactions.buffer.layout import condition, layout_of
 from crescando.transactions.commit.certification import position_of
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.locks.claims import RowClaim
 from crescando.transactions.locks.implicit import StatementLocks
 from crescando.transactions.merging.merge import LargeChange
 
@@ -211,7 +212,8 @@ def _commit(change: LargeChange, write: Request, guards: Sequence[Guard]) -> Wri
         closing(StatementLocks(change.session)) as locks,
     ):
         change.wait(_prepared(change, preparation, write))
-        if change.block(locks.lock_writes([write], before_waiting=preparation.close)):
+        claims = [RowClaim.of_write(change.session, write)]
+        if change.block(locks.lock_writes([write], claims, before_waiting=preparation.close)):
             change.wait(_prepared(change, preparation, write))
         change.check()
         sent = change.submit(guarded_write(guards, [write]))

@@ -22,7 +22,7 @@ _ROUTED_MAX = 64
 """Above this many values, a guard goes to all key ranges, which costs less than placing each value."""
 
 
-class _Inserted:
+class InsertedRows:
     """The rows of inserts into one table."""
 
     def __init__(self, layout: TableLayout, inserts: Sequence[Request]) -> None:
@@ -72,7 +72,7 @@ def insert_guards(
     schema = inserts[0].schema
     assert schema is not None
     layout = layout_of(dispatcher, schema)
-    rows, required = _Inserted(layout, inserts), {each.id for each in schema.columns if not each.nullable}
+    rows, required = InsertedRows(layout, inserts), {each.id for each in schema.columns if not each.nullable}
     if any(has_invalid_values(x) or not required.issubset(x.shape.columns) for x in inserts):
         return None
     if not rows.satisfy_checks():

@@ -183,9 +183,14 @@ def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
+    from crescando.transactions.atomic.claimed import names_few_rows
+
     if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
         return False
-    return _is_row_statement(session, request) or LockTable.of(session).is_being_written(_schema(request).id)
+    if _is_row_statement(session, request):
+        return True
+    is_being_written = LockTable.of(session).is_being_written(_schema(request).id)
+    return is_being_written and names_few_rows(session, writes_of(request))
 
 
 def _is_row_statement(session: Dispatcher, request: Request) -> bool:
@@ -224,6 +229,8 @@ class AtomicWrite:
         self._is_estimated = is_estimated
         self._is_starved = self._has_met_fence = self._has_waited = self._has_conflicted = False
         self._may_fork = True
+        self._claims_rows = False
+        """Whether it has met locks, and is too large to take one for each row."""
         self.pending = pending
         self.sent: Pending | None = None
         self._woken: Promise[None] | None = None
@@ -416,15 +423,15 @@ class AtomicWrite:
         return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
 
     def send(self, request: Request, sent: Pending, *, may_defer: bool = False) -> None:
-        """Send an attempt, or fail it so that the next runs as a transaction, which takes locks."""
-        sent.sessions = self._dispatcher.sessions
-        submit: Callable[[], None]
-        if (speculation := self._speculation(sent)) is not None:
-            submit = speculation.send
-        else:
-            submit = partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
-        if not send_unless_locked(self._dispatcher, request, submit):
+        """Send an attempt, or fail it so that the next takes locks."""
+        if not send_unless_locked(self._dispatcher, request, self._submission(request, sent, may_defer)):
             sent.fail(_RowsLockedError())
+
+    def _submission(self, request: Request, sent: Pending, may_defer: bool) -> Callable[[], None]:
+        sent.sessions = self._dispatcher.sessions
+        if (speculation := self._speculation(sent)) is not None:
+            return speculation.send
+        return partial(self._dispatcher.backend.submit_batch, (request,), (sent,), may_defer=may_defer)
 
     def settle_first_attempt(self) -> list[Promise[None]]:
         """End a write whose first attempt has succeeded; return what its caller must still wait for."""
@@ -557,9 +564,7 @@ class AtomicWrite:
                     raise ReadCancelledError(CANCELLED)
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
-                tables = _involved_tables(dispatcher, self._direct or self._request)
-                if not (yield from LockTable.of(dispatcher).request_rights(tables)):
-                    self._direct = self.commit = None
+                yield from self._meet_locks()
             except _WaitedError:
                 yield from self._follow_schema()
                 reason, end_s = "", time.monotonic() + dispatcher.timeout_s
@@ -599,6 +604,19 @@ class AtomicWrite:
         if reason == CONFLICT_MESSAGE:
             reason = "other writes changed the rows that it depends on; run it again"
         raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
+
+    def _meet_locks(self) -> Steps[None]:
+        """Choose how the next attempt observes the locks that may be in its tables."""
+        from crescando.transactions.atomic.claimed import is_worth_claiming
+
+        dispatcher = self._dispatcher
+        tables = _involved_tables(dispatcher, self._direct or self._request)
+        if (yield from LockTable.of(dispatcher).request_rights(tables)):
+            return
+        with suppress(*WITHOUT_EFFECT, ReadLostError):  # A transaction handles these.
+            self._claims_rows = yield from is_worth_claiming(dispatcher, self._writes, tables)
+        if not self._claims_rows:
+            self._direct = self.commit = None
 
     def _await_lock(self, pause: Pause, end_s: float) -> Steps[None]:
         """Wait until a lock in the catalog that may have stopped an attempt changes, and plan again."""
@@ -669,21 +687,25 @@ class AtomicWrite:
         sent = Pending(sessions=self._dispatcher.sessions)
         with ExitStack() as locked, ExitStack() as prepared:
             yield from self._prepare(request, prepared)
-            takes_locks = self.is_large and self._dispatcher.locking.is_default
-            if takes_locks:
-                from crescando.transactions.locks.implicit import StatementLocks
-
-                locks = locked.enter_context(closing(StatementLocks(self._dispatcher.home)))
-                # Its branch would keep other large writes of the table waiting too.
-                if (yield from locks.lock_writes(self._writes, before_waiting=prepared.close)):
-                    yield from self._prepare(request, prepared)
+            takes_locks = self._claims_rows or (self.is_large and self._dispatcher.locking.is_default)
+            # Its branch would keep other large writes of the table waiting too.
+            if takes_locks and (yield from self._lock(locked, before_waiting=prepared.close)):
+                yield from self._prepare(request, prepared)
             yield from self._claims.take_steps()
             if takes_locks:
-                self._dispatcher.backend.submit_batch((request,), (sent,))
+                self._submission(request, sent, False)()
             else:
                 self.send(request, sent)
             self.pending.number = sent.number
             return (yield from self._outcome(sent))
+
+    def _lock(self, locked: ExitStack, *, before_waiting: Callable[[], None]) -> Steps[bool]:
+        """Claim its rows until `locked` closes; return whether that needed a wait."""
+        from crescando.transactions.atomic.claimed import claims_of
+        from crescando.transactions.locks.implicit import StatementLocks
+
+        locks = locked.enter_context(closing(StatementLocks(self._dispatcher.home)))
+        return locks.lock_writes(self._writes, claims_of(self._dispatcher, self._writes), before_waiting)
 
     def _search_equal_rows(self) -> Steps[None]:
         from crescando.transactions.buffer.repeated_rows import needs_numbers

@@ -354,20 +354,24 @@ class StatementLocks(LargeLocks):
         """See `LargeLocks.claim`. A session that takes no locks needs no claims."""
         return self.holder is None or (yield from super().claim(claims))
 
-    def lock_writes(self, writes: Sequence[Request], before_waiting: Callable[[], None]) -> Steps[bool]:
-        """Lock the table and the rows of some updates or deletes; return whether that needed a wait."""
+    def lock_writes(
+        self, writes: Sequence[Request], claims: Sequence[Claim], before_waiting: Callable[[], None]
+    ) -> Steps[bool]:
+        """Lock the tables and the rows of a request; return whether that needed a wait."""
         if self.holder is None:
             return False
-        table, claims = writes[0].shape.table, [RowClaim.of_write(self._session, each) for each in writes]
-        has_table = yield from self.holder.attempt_table(table, LockMode.ROW_EXCLUSIVE)
-        if has_table and (yield from self.claim(claims)):
-            return False
+        modes = {each.table.id: LockMode.LOCKED_ROWS for each in claims}
+        modes |= {each.shape.table: LockMode.ROW_EXCLUSIVE for each in writes}
+        has_waited = False
+        for table, mode in sorted(modes.items()):
+            if not (yield from self.holder.attempt_table(table, mode)):
+                before_waiting()
+                yield from self.holder.lock_table(table, mode)
+                has_waited = True
+        if (yield from self.claim(claims)):
+            return has_waited
         before_waiting()
-        if has_table:
-            yield from self.await_others()
-        else:
-            yield from self.holder.lock_table(table, LockMode.ROW_EXCLUSIVE)
-            yield from self.acquire(claims)
+        yield from self.await_others()
         return True
 
     def close(self) -> None:
