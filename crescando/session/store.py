@@ -1263,6 +1263,7 @@ class _Subsession(Session):
         if self._dispatcher.refuse_new_work():
             self._close_subsessions(end_s)
             self._dispatcher.order.end_backoff()
+            self._dispatcher.backend.locks.on_session_closed(self._dispatcher.locking)
             drop_temporary(self._dispatcher)
             self._parent._subsessions.discard(self)
 
