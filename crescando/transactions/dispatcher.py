@@ -63,6 +63,7 @@ from crescando.transactions.locks.moves import Trails
 from crescando.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.runner import RECOVERABLE, StatementRunner, has_identities
+from crescando.transactions.starvation import Retry
 from crescando.transactions.workspace import Workspace
 
 if TYPE_CHECKING:
@@ -719,6 +720,20 @@ class TransactionDispatcher(Dispatcher):
         """Queue a statement that writes nothing."""
         self.check_usable()
         return self._enqueue(steps, False)
+
+    def join(self, retry: Retry) -> Steps[None] | None:
+        """Become an attempt of a retry; return the steps that must precede its statements, if any."""
+        self._sender.used_turn = retry
+        if not retry.is_starved:
+            return None
+        from crescando.transactions.forks.fenced_attempts import fence_attempt
+
+        return fence_attempt(self._work, retry.begin_fenced(), retry.limit_s)
+
+    @property
+    def used_tables(self) -> list[str]:
+        """The names of the tables that it has read or written."""
+        return list(self._work.overlays)
 
     def weaken_locks(self) -> None:
         """Let its row locks pass those of other clients' single writes; see `Holder.is_weak`."""

@@ -1,6 +1,7 @@
 """Run a function in new transactions until one commits or the deadline passes.
 
-`home` is the session's own dispatcher, which each attempt wraps in a `TransactionDispatcher`.
+`home` is the session's own dispatcher, which each attempt wraps in a `TransactionDispatcher`. See
+`starvation` for why other sessions cannot abort every attempt.
 """
 
 from __future__ import annotations
@@ -19,7 +20,6 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async, within
 from crescando.client.locks.deadlocks import LastingDeadlockError
 from crescando.client.locks.table import LockTable
-from crescando.common.clock import time
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     ClosedError,
@@ -29,8 +29,8 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.schema import TableSchema
-from crescando.transactions import write_paths
 from crescando.transactions.mode import DEFAULT_MODE, Mode
+from crescando.transactions.starvation import Retry
 
 if TYPE_CHECKING:
     from crescando.transactions.dispatcher import TransactionDispatcher
@@ -46,12 +46,6 @@ _WHAT = "the transaction"
 _ADVICE = "read fewer rows, or raise timeout_s"
 
 
-def is_starved(home: Dispatcher, table_id: int, start_s: float, n_conflicts: int) -> bool:
-    """Return whether other writes keep overtaking a statement that began at the monotonic time `start_s`."""
-    is_overdue = n_conflicts > 1 and time.monotonic() - start_s >= write_paths.STARVED_S
-    return is_overdue and table_id in home.backend.long_tables
-
-
 def statement_mode(home: Dispatcher) -> Mode:
     """Return the mode of a write's own transaction. With row locks it waits, so others cannot starve it."""
     return Mode("read committed") if home.observes_locks else DEFAULT_MODE
@@ -64,7 +58,7 @@ class RetryPolicy:
         self._home, self._timeout_s, self._replans = home, timeout_s, replans
         self._mode = self._next_mode = mode
         self._deadline = Deadline(timeout_s)
-        self._n_conflicts = 0
+        self._n_conflicts, self.retry = 0, Retry(home)
         self._advice = "check that the store is available, or raise timeout_s"
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.commit_timeout_s = max(timeout_s, home.timeout_s)
@@ -136,6 +130,8 @@ class RetryPolicy:
             self._advice = str(failure) if isinstance(failure, SnapshotExpiredError) else _ADVICE
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
+            if isinstance(failure, ConflictError):
+                self.retry.note_conflict(dispatcher.used_tables)
             pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
             if (obstacle := self._obstacle(str(failure))) is not None:
                 yield from self._await_change(obstacle)
@@ -210,18 +206,21 @@ def retrying[T](
     If each call `replans` its statements, it is also repeated after `TableChangedError`.
     """
     attempts = RetryPolicy(home, timeout_s, mode, replans)
-    while True:
-        dispatcher = attempts.begin()
-        try:
-            value = function(dispatcher)
-        except Exception as error:
-            if finish(dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s):
-                raise
-        else:
-            if finish(dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s):
-                return value
-        finally:
-            dispatcher.rollback()
+    with attempts.retry as retry:
+        while True:
+            dispatcher = attempts.begin()
+            try:
+                if fencing := dispatcher.join(retry):
+                    wait(fencing, attempts.left_s(), what=_WHAT, flush=dispatcher.backend.flush)
+                value = function(dispatcher)
+            except Exception as error:
+                if finish(dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s):
+                    raise
+            else:
+                if finish(dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s):
+                    return value
+            finally:
+                dispatcher.rollback()
 
 
 async def retrying_async[T](
@@ -232,19 +231,19 @@ async def retrying_async[T](
 ) -> T:
     """Like `retrying`, but awaitable, for a function that plans its statements at each call."""
     attempts = RetryPolicy(home, timeout_s, mode, True)
-    while True:
-        dispatcher = attempts.begin()
-        try:
-            value = await function(dispatcher)
-        except Exception as error:
-            if await finish_async(
-                dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s
-            ):
-                raise
-        else:
-            if await finish_async(
-                dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s
-            ):
-                return value
-        finally:
-            dispatcher.rollback()
+    timeout_s = attempts.commit_timeout_s
+    with attempts.retry as retry:
+        while True:
+            dispatcher = attempts.begin()
+            try:
+                if fencing := dispatcher.join(retry):
+                    await Awaited(wait_async(fencing, attempts.left_s(), what=_WHAT.__str__))
+                value = await function(dispatcher)
+            except Exception as error:
+                if await finish_async(dispatcher, attempts.end_attempt(dispatcher, error), timeout_s):
+                    raise
+            else:
+                if await finish_async(dispatcher, attempts.end_attempt(dispatcher, None), timeout_s):
+                    return value
+            finally:
+                dispatcher.rollback()

@@ -14,6 +14,7 @@ from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.row_draws import needs_search
+from crescando.client.execution.turns import related_names
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.engine.statement.shape import Kind
@@ -225,15 +226,30 @@ class StatementRunner:
             return (yield from run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
             catalog = yield from self._changed_catalog(error, schema, overlay)
+        with self._sender.turn:
+            return (yield from self._execute_again(catalog, parts, sources, inputs, is_recorded))
+
+    def _execute_again(
+        self,
+        catalog: Catalog,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        inputs: Sequence[Any],
+        is_recorded: bool,
+    ) -> Steps[list[Any]]:
+        """Execute a statement that was planned for another version of its table, or of a related one."""
+        schema, is_write = parts[0][0].schema, parts[0][0].shape.kind is not Kind.READ
+        assert schema is not None
+        run, related = self.write if is_write else self.run, related_names(schema)
         # Without a snapshot, a transaction follows any number of changes, as by a series of large writes.
         follows_changes = self._sender.snapshot is None
         while True:
-            while follows_changes and self._locker is not None and parts[0][0].shape.kind is not Kind.READ:
+            self._sender.turn.take(related)
+            while follows_changes and self._locker is not None and is_write:
                 if (current := catalog.get(schema.name)) is None or not current.stops_transactions:
                     break
                 yield from self._work.table_locks.await_writable(current)
                 catalog = self._work.catalog()
-            # The statement was planned for another version of the table than the transaction sees.
             rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
             parts = [writes_of(request) for request, _ in rebound]
             try:
@@ -241,8 +257,10 @@ class StatementRunner:
             except (SchemaChanged, RefusedError) as error:
                 if not follows_changes or (schema := parts[0][0].schema) is None:
                     raise
-                catalog = yield from self._changed_catalog(error, schema, None)
-                if catalog.get(schema.name) == schema:
+                earlier, catalog = catalog, (yield from self._changed_catalog(error, schema, None))
+                if catalog.get(schema.name) == schema and all(
+                    earlier.get(x) == catalog.get(x) for x in related
+                ):
                     raise
             else:
                 pairs = zip(outcomes, rebound, strict=True)

@@ -10,6 +10,7 @@ from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.reuse import without_reuse
+from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.engine.expressions.row_hash import hash_row
@@ -38,6 +39,7 @@ class Sender:
         "private",
         "rows_max",
         "snapshot",
+        "used_turn",
     )
 
     def __init__(self, home: Dispatcher) -> None:
@@ -48,10 +50,19 @@ class Sender:
         """While a write has the large path as its alternative, the rows that one of its reads may fetch."""
         self.commit: Pending | None = None
         """The latest result of `send_commit`. It has a number once the store has it."""
+        self.used_turn: Turn | None = None
+        """That of the enclosing retry, or else None until `turn` is first used."""
         self._finalizer: Finalizer | None = None
         self._seed = 0
         self._sent: list[Pending] = []
         self._is_closed = self._is_stopped = False
+
+    @property
+    def turn(self) -> Turn:
+        """The turns of whatever the transaction is retrying."""
+        if self.used_turn is None:
+            self.used_turn = Turn(self.home)
+        return self.used_turn
 
     def seed(self) -> int:
         """Return a new random seed."""
@@ -152,6 +163,8 @@ class Sender:
         self._is_closed = True
         self.cancel()
         self.release_snapshot()
+        if self.used_turn is not None:
+            self.used_turn.finish()
 
 
 def _release(home: Dispatcher, snapshot: Snapshot) -> None:

@@ -13,7 +13,7 @@ from msgspec import structs
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.futures.promise import Waitable
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
 from crescando.client.locks.locker import Locker
@@ -232,6 +232,9 @@ class Workspace:
             # The waiters for table locks must find the tables unlocked in the catalog too.
             request = self.released = None if self.draft is None else self.draft.close()
             locks.close() if request is None else request.add_done_callback(locks.close)
+            if self.forks is not None and (ended := self.forks.fenced_attempt) is not None:
+                fulfil = partial(_fulfil, ended)
+                fulfil(None) if request is None else request.add_done_callback(fulfil)
 
     def catalog(self) -> Catalog:
         """Return the tables that statements are planned for: as the snapshot has them, if there is one."""
@@ -284,9 +287,15 @@ class Workspace:
 
     def lock_table(self, name: str, mode: LockMode) -> Steps[None]:
         """Lock a table that a constraint involves. The caller looks up its definition afterwards."""
-        while self.locker is not None:
-            with suppress(SchemaChanged):
-                return (yield from self.await_table(self.catalog().get(name), mode))
+        if self.locker is None:
+            return
+        with suppress(SchemaChanged):
+            return (yield from self.await_table(self.catalog().get(name), mode))
+        with self.sender.turn as turn:
+            while True:
+                turn.take([name])
+                with suppress(SchemaChanged):
+                    return (yield from self.await_table(self.catalog().get(name), mode))
 
     def await_table(self, schema: TableSchema | None, mode: LockMode = LockMode.ROW_EXCLUSIVE) -> Steps[None]:
         """Lock a table for a statement; raise `SchemaChanged` if the previous holder has changed it."""
@@ -420,6 +429,10 @@ class Workspace:
         if isinstance(error, SchemaChanged) or is_contention(error):
             return schema_conflict(used, self.backend.catalog())
         return error
+
+
+def _fulfil(promise: Promise[None], _: object) -> None:
+    promise.set_result(None)
 
 
 def _identity(table: TableSchema) -> object:

@@ -57,9 +57,6 @@ CHANGED_MAX = 1 << 20
 COPIED_ROWS = 1 << 20
 """A write to a fork is always prepared if a storage process has more rows, since it copies their columns."""
 
-STARVED_S = 1.0
-"""How long a statement on a long table retries its transaction before it is staged."""
-
 
 class Route(Enum):
     """The three ways to write."""
@@ -95,8 +92,6 @@ class WriteFacts:
         Whether another transaction has forked a table that it would have to fence.
     is_table_own : bool
         Whether its transaction has created the table.
-    is_starved : bool
-        Whether other writes keep aborting its own transaction.
     """
 
     form: Form
@@ -106,7 +101,6 @@ class WriteFacts:
     can_stage: bool = True
     is_table_busy: bool = False
     is_table_own: bool = False
-    is_starved: bool = False
 
 
 class Choice(NamedTuple):
@@ -119,22 +113,15 @@ class Choice(NamedTuple):
     is_last : bool
         Whether no other route remains. A staged change then waits for the transaction that has forked its
         table; otherwise it raises `BusyTableError`.
-    may_starve : bool
-        Whether a transaction of its own raises `StarvedError` instead of retrying without end.
     """
 
     route: Route
     rows_max: int = 0
     is_last: bool = False
-    may_starve: bool = False
 
 
 class LargeWriteError(TransactionTooLargeError):
     """A statement has found more rows than its route takes, and has had no effect."""
-
-
-class StarvedError(TransactionTooLargeError):
-    """Other writes keep changing the rows that a statement reads. It has had no effect."""
 
 
 def choose_route(facts: WriteFacts) -> Choice:
@@ -148,9 +135,9 @@ def choose_route(facts: WriteFacts) -> Choice:
     if facts.is_table_busy:
         return Choice(small, BUSY_ROWS)
     rows_max = _rows_max(facts)
-    if facts.is_starved or (facts.n_rows is not None and facts.n_rows > rows_max):
+    if facts.n_rows is not None and facts.n_rows > rows_max:
         return Choice(Route.STAGED)
-    return Choice(small, rows_max, may_starve=True)
+    return Choice(small, rows_max)
 
 
 def _rows_max(facts: WriteFacts) -> int:
@@ -198,8 +185,6 @@ def follow_routes[T](facts: WriteFacts, attempt: Callable[[Choice], Steps[T]]) -
 
 
 def _after_excess(facts: WriteFacts, choice: Choice, error: TransactionTooLargeError) -> WriteFacts:
-    if isinstance(error, StarvedError):
-        return replace(facts, is_starved=True)
     if isinstance(error, LargeWriteError):
         return replace(facts, n_rows=choice.rows_max + 1)
     return replace(facts, fits_message=False)

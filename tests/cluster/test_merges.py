@@ -5,7 +5,6 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import count
 from random import Random
 from unittest.mock import patch
 
@@ -28,7 +27,6 @@ from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
 from crescando.transactions.atomic.write import AtomicWrite
 from crescando.transactions.buffer.overlay import KeyedOverlay
-from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.merging.merge import Merge
 from crescando.transactions.merging.staging import StagingTable
 from tests.branches import all_large
@@ -281,27 +279,6 @@ def test_the_size_of_a_statement_does_not_change_its_outcome(definition, stateme
         assert not begun.called
         assert outcome(10) == small
         assert begun.called
-
-
-@pytest.mark.parametrize(
-    "statement",
-    ["UPDATE t SET id = -id - 1 WHERE n = 0 AND id % 100 = 1", f"{JOINED} AND t.n = 0 AND id % 100 = 1"],
-)
-def test_a_starved_statement_becomes_a_merge(merges, monkeypatch, statement):
-    monkeypatch.setattr("crescando.transactions.write_paths.STARVED_S", 0.0)
-    commit, keys = TransactionDispatcher.commit_steps, count(1, 100)
-    with crescando.open() as store:
-        other = filled(store).session("other")
-        eventually(lambda: store._dispatcher.backend.long_tables)
-
-        def overtaken(transaction, *arguments):
-            with ThreadPoolExecutor(1) as pool:
-                pool.submit(other.sql, "UPDATE t SET n = 1 WHERE id = ?", [next(keys)]).result()
-            return commit(transaction, *arguments)
-
-        monkeypatch.setattr(TransactionDispatcher, "commit_steps", overtaken)
-        assert store.sql(statement).affected == len(range(201, N_ROWS, 100))
-        assert merges.call_count == 1
 
 
 @quick_cases("*-REPLACE", "(id INT UNIQUE, a INT UNIQUE*")

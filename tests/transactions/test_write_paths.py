@@ -12,7 +12,6 @@ from crescando.transactions.write_paths import (
     Form,
     LargeWriteError,
     Route,
-    StarvedError,
     WriteFacts,
     choose_route,
     run_routes,
@@ -57,7 +56,6 @@ def attempts(*errors):
 
 def test_each_refusal_leads_to_the_next_route():
     large, staged, waiting = LargeWriteError(""), (Route.STAGED, 0, False), (Route.STAGED, 0, True)
-    assert attempts(StarvedError("")) == [staged]
     assert attempts(TransactionTooLargeError("")) == [waiting]
     assert attempts(large, UnmergeableError()) == [staged, (Route.BUFFERED, CHANGED_MAX, True)]
     assert attempts(large, BusyTableError(), large) == [staged, (Route.BUFFERED, BUSY_ROWS, False), waiting]

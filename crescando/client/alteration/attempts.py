@@ -21,6 +21,7 @@ from crescando.client.execution.locks import (
     locked_table,
     try_lock_steps,
 )
+from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import (
     Deadline,
@@ -71,6 +72,7 @@ class SchemaChange:
         self._deadline = Deadline(self._timeout_s)
         self._is_submitted = False
         self._held: Locked = {}
+        self.turn = Turn(dispatcher)
         self._announced: dict[str, None] = {}
 
     @property
@@ -120,12 +122,16 @@ class SchemaChange:
             )
             expired.applied = "no"
             raise expired from None
+        finally:
+            self.turn.finish()
 
     def _await_lock(self, refusal: str) -> None:
         """Wait as the SQL statement does for the lock, if any, that a refusal names."""
         current_waits().check()
         if (table := locked_table(self.backend.catalog(), refusal)) is None:
             return
+        if self.dispatcher.draft is None:  # A transaction has its own.
+            self.turn.take([table.name])
         if (for_table := current_waits().for_table) is None:
             self._await_turn(table.id, table)
         elif table.blocks_writes:
@@ -205,7 +211,8 @@ class SchemaChange:
             for each in tables:
                 if (wanted := self._locks.take_wanted(each)) is not None and not each.locked_by:
                     self._await_turn(wanted, each)
-        held = self.wait(try_lock_steps(self.dispatcher, tables))
+        held = self.wait(try_lock_steps(self.dispatcher, tables, self.turn))
+        self.turn.finish()
         try:
             with holding(self.dispatcher, held):
                 try:

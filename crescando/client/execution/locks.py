@@ -21,6 +21,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.turns import Turn
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, block, result_steps, wait
 from crescando.client.locks.locker import Locker
@@ -177,12 +178,13 @@ def _await_logged(dispatcher: Dispatcher, lock: LoggedLock, table: TableSchema) 
         yield from locker.await_logged(lock, table)
 
 
-def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> Steps[Locked]:
+def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema], turn: Turn) -> Steps[Locked]:
     """Lock exactly these versions of tables, or raise a refusal for which `is_contention` is true."""
     if dispatcher.draft is not None:
         return dispatcher.draft.lock(schemas)
     wanted = {each.name: each for each in schemas}
     require_unlocked(wanted.values())
+    yield from turn.await_others(wanted.values())
     expected = {name: replace(each, version=each.version + 1) for name, each in wanted.items()}
     request = dispatcher.unordered.backend.redefine(
         [replace(each, locked_by=_SENDER) for each in wanted.values()]
@@ -214,20 +216,22 @@ def lock_steps(
     `fences` names the tables, each with a fence or with None for the whole table. Closing the generator
     releases a lock that is granted later.
     """
-    while True:
-        catalog = yield from result_steps(dispatcher.unordered.backend.refresh_catalog())
-        schemas = [
-            table_of(catalog, name) if fence is None else replace(catalog[name], pending=(), fence=fence)
-            for name, fence in fences(catalog).items()
-        ]
-        try:
-            return (yield from try_lock_steps(dispatcher, schemas))
-        except RefusedError as error:
-            if not is_contention(error):
-                raise
-            obstacle = locked_table(catalog, error.reason)
-        if obstacle is not None:
-            yield from await_turn(dispatcher, obstacle, obstacle.id)
+    with Turn(dispatcher) as turn:
+        while True:
+            catalog = yield from result_steps(dispatcher.unordered.backend.refresh_catalog())
+            schemas = [
+                table_of(catalog, name) if fence is None else replace(catalog[name], pending=(), fence=fence)
+                for name, fence in fences(catalog).items()
+            ]
+            try:
+                return (yield from try_lock_steps(dispatcher, schemas, turn))
+            except RefusedError as error:
+                if not is_contention(error):
+                    raise
+                obstacle = locked_table(catalog, error.reason)
+            turn.take(each.name for each in schemas)
+            if obstacle is not None:
+                yield from await_turn(dispatcher, obstacle, obstacle.id)
 
 
 def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Future[Catalog] | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import count
 from typing import Any, Self
 
 import msgspec
@@ -15,7 +14,6 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.common.clock import time
 from crescando.engine.guard import unguarded
 from crescando.errors import (
     StatementError,
@@ -55,9 +53,9 @@ from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.retry import is_starved, retrying, statement_mode
+from crescando.transactions.retry import retrying, statement_mode
 from crescando.transactions.versions import has_same_definition
-from crescando.transactions.write_paths import Choice, StarvedError
+from crescando.transactions.write_paths import Choice
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The parameters, the request, and what turns its returned rows into the result."""
@@ -268,7 +266,7 @@ class WritePlan(RequestPlan):
                 raise
 
         if run.dispatcher.home is run.dispatcher:
-            return self._in_own_transaction(run, limited, may_starve=choice.may_starve)
+            return self._in_own_transaction(run, limited)
         return limited(self.current(run))
 
     def current(self, run: StatementRun) -> Self:
@@ -276,15 +274,11 @@ class WritePlan(RequestPlan):
         catalog = run.dispatcher.catalog()
         return self if catalog.get(self.schema.name) == self.schema else self.rebound(run, catalog)
 
-    def _in_own_transaction(
-        self, run: StatementRun, execute: Callable[[Self], WriteResult], *, may_starve: bool
-    ) -> WriteResult:
+    def _in_own_transaction(self, run: StatementRun, execute: Callable[[Self], WriteResult]) -> WriteResult:
         """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict."""
-        home, start_s, n_conflicts = run.dispatcher, time.monotonic(), count()
+        home = run.dispatcher
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
-            if may_starve and is_starved(home, self.schema.id, start_s, next(n_conflicts)):
-                raise StarvedError("other writes keep changing the rows that it reads")
             run.dispatcher = dispatcher
             try:
                 with dispatcher.writing():

@@ -35,6 +35,7 @@ from crescando.client.execution.generation import Generation
 from crescando.client.execution.locks import await_change
 from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
 from crescando.client.execution.row_draws import needs_search
+from crescando.client.execution.turns import related_names
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
@@ -75,7 +76,8 @@ from crescando.transactions.buffer import growth
 from crescando.transactions.buffer.conflicts import depends_on_rows
 from crescando.transactions.merging.errors import UnmergeableError, declining
 from crescando.transactions.mode import Mode
-from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S, is_starved
+from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.transactions.starvation import Retry
 from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.types import FULL_RING, Position
 
@@ -217,6 +219,9 @@ class AtomicWrite:
         The first attempt, if the caller has sent the result of `first_attempt`.
     """
 
+    _retry: Retry
+    """Set by `steps`."""
+
     def __init__(
         self,
         dispatcher: Dispatcher,
@@ -227,8 +232,10 @@ class AtomicWrite:
         is_estimated: bool = False,
     ) -> None:
         self._is_estimated = is_estimated
-        self._is_starved = self._has_met_fence = self._has_waited = self._has_conflicted = False
+        self._has_met_fence = self._has_waited = self._has_conflicted = False
         self._may_fork = True
+        self._reached: set[str] = set()
+        """The tables of the latest transaction that has failed, including those of its cascades."""
         self._claims_rows = False
         """Whether it has met locks, and is too large to take one for each row."""
         self.pending = pending
@@ -493,7 +500,8 @@ class AtomicWrite:
         If `is_overtaken`, a later write of the session has taken effect, so this one no longer may.
         """
         try:
-            outcome = yield from self._until_cancelled(self._attempts(pause, is_overtaken))
+            with Retry(self._dispatcher) as self._retry:
+                outcome = yield from self._until_cancelled(self._attempts(pause, is_overtaken))
         except ReadCancelledError:
             self._release()  # The store may be unreachable, so the caller does not wait.
             raise
@@ -541,8 +549,7 @@ class AtomicWrite:
 
     def _attempts(self, pause: Pause, is_overtaken: bool) -> Steps[WriteOutcome]:
         dispatcher, sent = self._dispatcher, self.sent
-        start_s, reason = time.monotonic(), ""
-        end_s = start_s + dispatcher.timeout_s
+        reason, end_s = "", time.monotonic() + dispatcher.timeout_s
         for n_failures in count():
             try:
                 if reason == CONFLICT_MESSAGE and (yield from self._is_blocked()):
@@ -575,9 +582,7 @@ class AtomicWrite:
             except (ConflictError, ReadLostError) as error:
                 reason, self._has_conflicted = str(error), True
                 self._has_met_fence |= reason != CONFLICT_MESSAGE and bool(self._fenced)
-                self._is_starved = reason == CONFLICT_MESSAGE and is_starved(
-                    dispatcher, self._request.shape.table, start_s, n_failures + 1
-                )
+                self._retry.note_conflict(self._used_tables())
                 if reason != CONFLICT_MESSAGE or self.commit is None:
                     is_same = not (yield from self._follow_schema())
                     if is_same and reason != CONFLICT_MESSAGE and not is_overtaken:
@@ -598,6 +603,8 @@ class AtomicWrite:
                     raise
                 reason, is_overtaken = _ALTERED, False
             sent, has_waited, self._has_waited = None, self._has_waited, False
+            if reason == _ALTERED:
+                self._retry.take(self._used_tables())
             if n_failures and not has_waited:
                 ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(n_failures, 16))
                 yield from pause(ceiling_s * dispatcher.nonce()[0] / 255, None)
@@ -618,12 +625,17 @@ class AtomicWrite:
         if not self._claims_rows:
             self._direct = self.commit = None
 
+    def _used_tables(self) -> set[str]:
+        """Return the names of the tables that an attempt may read or write."""
+        return self._reached.union(*(related_names(_schema(each)) for each in self._writes))
+
     def _await_lock(self, pause: Pause, end_s: float) -> Steps[None]:
         """Wait until a lock in the catalog that may have stopped an attempt changes, and plan again."""
         tables = [each.schema for each in self.commit.steps] if self.commit else map(_schema, self._writes)
         locked = {each.id: each for each in tables if each is not None and each.locked_by}
         if not locked or (left_s := end_s - time.monotonic()) <= 0:
             return
+        self._retry.take(each.name for each in locked.values())
         locks, changed = LockTable.of(self._dispatcher), Promise[None]()
         waits = [locks.watch(each, 0.0) for each in locked.values()]
         try:
@@ -677,6 +689,8 @@ class AtomicWrite:
                     next(filter(None, (unwritable(_schema(x), x.shape) for x in self._writes)))
                 )
             self._direct = self.commit = None  # A transaction waits, with lock_timeout.
+        if self._retry.is_starved and not (self.is_plain or self.is_large or self._fenced):
+            self._direct = self.commit = None  # Only a transaction can fence its tables.
         request = self._direct
         if request is None and self.is_large and self._has_pending_rules and not self._fenced:
             raise still_pending(_schema(self._request).name)  # Without them, it may need no transaction.
@@ -813,7 +827,6 @@ class AtomicWrite:
             n_rows=write_paths.rows_if(is_large=is_large),
             can_stage=not (write.steps or write.shape.columns or write.numbered or self._needs_numbers),
             is_table_busy=write_paths.is_busy(self._dispatcher.catalog(), _schema(write)),
-            is_starved=self._is_starved and self._direct is None,
         )
 
         def attempt(choice: Choice) -> Steps[WriteOutcome]:
@@ -830,6 +843,7 @@ class AtomicWrite:
 
         write, dispatcher, done = self._request, self._dispatcher, Pending()
         if takes_turn and self._is_overlapping and (fenced := self._fenced):
+            self._retry.take([fenced[0].name])
             yield from await_change(dispatcher, fenced[0])
             raise _WaitedError
 
@@ -838,6 +852,7 @@ class AtomicWrite:
                 change = LargeChange(
                     dispatcher, _schema(write), TIMEOUT_S_MAX - 1, self._check_wanted, takes_turn=takes_turn
                 )
+                change.turn = self._retry
                 with closing(change):
                     outcome = merge_request(change, write)
             except Exception as error:  # noqa: BLE001  # The steps receive it.
@@ -877,6 +892,7 @@ class AtomicWrite:
         if not (self._has_conflicted or self._is_load):  # Otherwise other clients could starve it.
             transaction.weaken_locks()
         try:
+            yield from (transaction.join(self._retry) if commits else None) or ()
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
                 parts, sources = zip(*group, strict=True)
@@ -891,6 +907,9 @@ class AtomicWrite:
                         rows_max=rows_max,
                     )
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
+        except ConflictError, SchemaChanged:
+            self._reached = set(transaction.used_tables)
+            raise
         finally:
             self._transaction = None
             transaction.rollback()

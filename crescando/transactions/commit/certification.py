@@ -149,6 +149,18 @@ def resend(
     With a `locker` it waits for locks, since applications that take row locks do not expect to retry.
     Otherwise it waits only for the fences of a running statement. Its own are on the `held` tables.
     """
+    with sender.turn:
+        return (yield from _resend(sender, request, overlays, on_sent, locker, held))
+
+
+def _resend(
+    sender: Sender,
+    request: Request,
+    overlays: Sequence[Overlay],
+    on_sent: Callable[[], None],
+    locker: Locker | None,
+    held: Container[int],
+) -> Steps[int]:
     backend, n_resends = sender.home.backend, 0
     unexplained: Sequence[TableSchema] = ()
     tables: Sequence[TableSchema] = ()
@@ -184,6 +196,7 @@ def resend(
                         return position_of(pending)
                     unexplained = tables  # A fork is filled, and committed, without a new version.
         locked = [each for each in tables if each.locked_by and each.id not in held]
+        sender.turn.take(each.name for each in tables if each.id not in held and not each.is_hidden)
         has_met_fence = tables != earlier and any(each.fence for each in (*tables, *earlier))
         n_resends = 0 if has_met_fence or (is_blocked and locked) else n_resends + 1
         if is_blocked and reserved and not asks_holders:

@@ -98,16 +98,18 @@ def _lock(sender: Sender, owner: int, locks: TableLocks, requests: Sequence[Requ
     backend = sender.home.backend
     while tables := current_tables(sender, requests):
         sender.check_running()
+        yield from sender.turn.await_others(tables)
         done = backend.stage(owner, [(each.id, each.version) for each in tables])
         yield done
         try:
             done.result()
-            return
+            return sender.turn.finish()
         except RefusedError as error:
             if not is_contention(error):
                 raise
             refusal = error.reason
         yield backend.refresh_catalog()
+        sender.turn.take(each.name for each in tables)
         if (obstacle := locked_table(backend.catalog(), refusal)) is not None:
             yield from locks.await_change(obstacle)
             yield backend.refresh_catalog()

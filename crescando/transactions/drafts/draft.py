@@ -248,6 +248,7 @@ class Draft:
         wanted = [each for each in tables if each.id not in self.catalog.stored]
         for each in wanted:
             if each.locked_by:
+                self._sender.turn.take([each.name])
                 interruptibly(self._locks.await_writable(each))
                 return False
         if wanted:
@@ -542,6 +543,8 @@ class Draft:
         fences: Mapping[int, Fence | None] | None = None,
     ) -> None:
         self.pipeline.drain()
+        if locks:
+            interruptibly(self._sender.turn.await_others(locks), flush=self._backend.flush)
         fenced = [self.catalog.stored[key] for key in self.fenced_ids() if key not in released]
         self._bypass_snapshot(each.id for each in locks)
         with self._mutex:
@@ -560,6 +563,8 @@ class Draft:
             if not isinstance(staged.exception(), RefusedError):
                 staged.result()
         after, stored = staged.result(), self.catalog.stored
+        if locks:
+            self._sender.turn.finish()
         if not stored:
             self._process = self._backend.process
         for old in (*locks, *fenced, *(x for x in tables if x.id != NEW), *map(stored.pop, released)):

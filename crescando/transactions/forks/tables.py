@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.execution.locks import interruptibly
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, result_steps, wait
 from crescando.client.locks.table import LockTable
 from crescando.errors import RefusedError, TableChangedError, is_contention
@@ -54,7 +55,11 @@ class ForkedTables:
         The `stable_id` of the tables that storage is known to be able to fork.
     takes_turn : bool
         Whether the current statement waits for another transaction's fork.
+    fenced_attempt : Promise or None
+        If it has fenced its tables because of `starvation`, done once others no longer wait for its end.
     """
+
+    fenced_attempt: Promise[None] | None = None
 
     def __init__(self, work: Owner, draft: Draft) -> None:
         self._work: Owner = weakref.proxy(work)
@@ -134,6 +139,7 @@ class ForkedTables:
         is_lasting = table.fence.is_lasting if table.fence else self._work.locker is None
         if not self.takes_turn and (is_lasting or not table.stops_transactions):
             raise BusyTableError
+        self._work.sender.turn.take([table.name])
         interruptibly(self._work.table_locks.await_writable(table))
 
     def _begin_sharing(self, table: TableSchema) -> None:
@@ -217,9 +223,10 @@ class ForkedTables:
     def await_statement(self) -> Steps[bool]:
         """See `FenceHolder.await_statement`."""
         with suppress(ReferenceError):  # The transaction has been abandoned.
-            if (running := self._work.busy) is not None and not running.done():
-                yield running
-                return True
+            for running in (self.fenced_attempt, self._work.busy):
+                if running is not None and not running.done():
+                    yield running
+                    return True
         return False
 
     def spawn(self, steps: Steps[None]) -> None:

@@ -122,6 +122,7 @@ class LargeChange(SchemaChange):
             if not self.takes_turn:
                 raise BusyTableError
             self.block(self.locks.withdraw())  # That transaction may need them before it ends.
+            self.turn.take([each.name])
             self.block(await_change(self.dispatcher, each))
             raise RefusedError(OUTDATED)
         with closing(TableLocks(self.session, self.locks.holder)) as locks:
