@@ -403,7 +403,7 @@ class ClientDriver:
     def _fail_lock_requests(self, error: Exception) -> None:
         if self.locks.queues.requests:
             self.locks.fail_requests(error)
-        self.locks.questions.end_all()
+        self.locks.questions.fail_all(error)
 
     # Control requests.
 

@@ -17,13 +17,12 @@ party with such a wait is `Wanted`, the client surrenders that space, until the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import chain, count
 from typing import Any
 
 from crescando.locking.messages import (
-    HOLDER_LOCKS_MAX,
     MARKER_KEY,
     Accepted,
     Acquire,
@@ -53,6 +52,7 @@ from crescando.locking.messages import (
     Wanted,
     Watch,
     key_of,
+    marker_of,
 )
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.locking.queues import (
@@ -66,6 +66,11 @@ from crescando.locking.queues import (
     activity_of,
 )
 from crescando.types import NO_POSITION
+
+LISTED_MAX = 10_000
+"""The row locks that one report, surrender or release examines. Hashing them takes about 50 ms, during which
+the client answers no probe. Markers stand for the rest, so that other clients ask before they lock a row.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -217,16 +222,29 @@ class LockDelegate(LockQueues):
         return strongest
 
     def report_release(
-        self, holder: Holder, names: Iterable[Name], tables: Iterable[tuple[int, LockMode]] = ()
+        self, holder: Holder, names: Collection[Name], tables: Iterable[tuple[int, LockMode]] = ()
     ) -> None:
         """Report that a holder in `known` has released or weakened some locks."""
-        if not (holder.held or holder.tables or any(x.holder is holder for x in self.requests.values())):
+        has_requests = any(each.holder is holder for each in self.requests.values())
+        if not (holder.held or holder.tables or has_requests):
             self.forget(holder)
             return
+        if len(names) > LISTED_MAX and not (has_requests or self.is_in_doubt):
+            self._renumber(holder)
+            return
         names = [each for each in names if not self.may_grant_name(holder, each[0])]
+        if holder.held:  # A marker may also stand for some of those.
+            names = [each for each in names if each != marker_of(each[0])]
         tables = [each for each in tables if not self.may_grant_table(*each)]
         if names or tables:
             self.outbox.append(self._release_of(holder, names, tables, 0))
+
+    def _renumber(self, holder: Holder) -> None:
+        """Report the remaining locks under a new number, and then end the old one with all that it had."""
+        old, holder.number = holder.number, self.next_number()
+        self.outbox += map(Restate, self._holds(lambda _: True, only=holder))
+        self.outbox.append(End(old))
+        del self.known[old]
 
     def forget(self, holder: Holder) -> None:
         """Report that a holder has neither locks nor requests any longer."""
@@ -313,24 +331,37 @@ class LockDelegate(LockQueues):
     def _lock_waits(self) -> list[NameWait | TableWait]:
         return [each for each in self.all_waits() if not isinstance(each, LoggedWait)]
 
-    def _holds(self, is_wanted: Callable[[Space], bool]) -> tuple[Hold, ...]:
-        """Return the locks in some spaces that no right covers."""
+    def _holds(self, is_wanted: Callable[[Space], bool], only: Holder | None = None) -> tuple[Hold, ...]:
+        """Return the locks in some spaces that no right covers, of all holders or of `only` one."""
         locks: dict[Holder, dict[Lock, None]] = {}
-        tables = {table for table, n in self.counts.items() if n and is_wanted(Space(table, False))}
-        for name, holders in self.holders.items() if tables else ():
-            for holder, strength in holders.items() if name[0] in tables else ():
-                if not self.may_grant_name(holder, name[0]):
-                    own = locks.setdefault(holder, {})
-                    if len(own) < HOLDER_LOCKS_MAX or not name[1]:
-                        own[Lock(name[0], key_of(name), strength)] = None
-                    else:
-                        own[Lock(name[0], MARKER_KEY, LockStrength.KEY_SHARE)] = None
+        for holder, lock in chain(self._name_locks(is_wanted, only), self._table_locks(is_wanted)):
+            if only is None or holder is only:
+                locks.setdefault(holder, {})[lock] = None
+        return tuple(Hold(self._owner(holder), tuple(own)) for holder, own in locks.items())
+
+    def _name_locks(
+        self, is_wanted: Callable[[Space], bool], only: Holder | None
+    ) -> Iterator[tuple[Holder, Lock]]:
+        """List the rows of the smallest holders. Each other one has a marker in all tables with locks."""
+        tables = dict.fromkeys(x for x, n in self.counts.items() if n and is_wanted(Space(x, False)))
+        if not tables:
+            return
+        n_examined = 0
+        for holder in sorted(self.name_holders if only is None else [only], key=lambda x: len(x.held)):
+            n_examined += len(holder.held)
+            own = dict.fromkeys(each for each in tables if not self.may_grant_name(holder, each))
+            is_listed = n_examined <= LISTED_MAX
+            for name in holder.held if is_listed else filter(holder.held.__contains__, self.non_rows):
+                if name[0] in own:
+                    yield holder, Lock(name[0], key_of(name), holder.held[name])
+            if not is_listed:
+                yield from ((holder, Lock(x, MARKER_KEY, LockStrength.KEY_SHARE)) for x in own if x >= 0)
+
+    def _table_locks(self, is_wanted: Callable[[Space], bool]) -> Iterator[tuple[Holder, Lock]]:
         for table, modes in self.table_holders.items():
             for mode, owners in modes.items():
                 if is_wanted(Space(table, True)) and not self.may_grant_table(table, mode):
-                    for holder in owners:
-                        locks.setdefault(holder, {})[Lock(table, None, mode)] = None
-        return tuple(Hold(self._owner(holder), tuple(own)) for holder, own in locks.items())
+                    yield from ((holder, Lock(table, None, mode)) for holder in owners)
 
     def _keep_used_spaces(self) -> None:
         used = [Space(table, False) for table, n in self.counts.items() if n]

@@ -18,6 +18,8 @@ from math import inf
 from operator import attrgetter
 from typing import cast
 
+from msgspec.structs import replace
+
 from crescando.locking.admission import has_overflowed, is_valid
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegation import Delegations
@@ -74,6 +76,9 @@ OVERDUE_S = 3.0
 
 GIVE_UP_S = 8.0
 """When its locks end although they have not done so. Only validation then stops its commits."""
+
+EARLY_ASKS_MAX = 10_000
+"""The questions of one client that wait for the reports of others."""
 
 
 class LockManager:
@@ -188,7 +193,7 @@ class LockManager:
                 self._on_ask(session, item, now_s)
             case Answer():
                 if (asker := self.sessions.get(item.client)) is not None:
-                    self._send(asker, Answer(item.number, session.client, item.body))
+                    self._send(asker, replace(item, client=session.client))
             case ListWaits():
                 waits = tuple(map(self.queues.listed, self.queues.all_waits()))
                 self._send(session, WaitList(item.number, waits))
@@ -431,8 +436,7 @@ class LockManager:
 
     def _tick(self, state: LoggedState, now_s: float) -> None:
         """Probe the clients that are in the way, and find the deadlocks that their reports have completed."""
-        for silent in [x for x in self.sessions.values() if now_s >= x.probed_s + GIVE_UP_S]:
-            self._reject(silent, aborts=False)
+        self._give_up(now_s)
         self._tick_at_s, self._has_logged_change = now_s + TICK_S, True
         for wait in self.queues.all_waits():
             self._deadlocks.examine(wait)
@@ -453,6 +457,11 @@ class LockManager:
             wanted = Wanted(tuple(holders.get(session, ())), tuple(tables.get(session, ())))
             session.probe(self._outbox, wanted)
 
+    def _give_up(self, now_s: float) -> None:
+        """End the sessions of the clients that have owed a reply for `GIVE_UP_S`."""
+        for silent in [x for x in self.sessions.values() if now_s >= x.probed_s + GIVE_UP_S]:
+            self._reject(silent, aborts=False)
+
     def _on_present(self, session: Session, item: Present) -> None:
         session.n_replies += 1
         self._deadlocks.on_described(session, dict(item.activities))
@@ -466,6 +475,10 @@ class LockManager:
     # Questions.
 
     def _on_ask(self, session: Session, item: Ask, now_s: float) -> None:
+        is_early = self.is_recovering and not all(each in self.sessions for each in item.clients)
+        if is_early and len(session.early_asks) < EARLY_ASKS_MAX:
+            session.early_asks.append(item)
+            return
         clients = [x for x in item.clients or self.sessions if x in self.sessions and x != session.client]
         self._send(session, Asked(item.number, tuple(clients)))
         for each in map(self.sessions.__getitem__, clients):
@@ -473,6 +486,12 @@ class LockManager:
             each.probe(self._outbox, Wanted((), ()))
             each.probed_s = min(each.probed_s, now_s)
             self._send(each, Question(item.number, session.client, item.topic, item.body))
+
+    def _pass_early_asks(self, now_s: float) -> None:
+        for session in self.sessions.values():
+            asks, session.early_asks = session.early_asks, []
+            for each in asks:
+                self._on_ask(session, each, now_s)
 
     # Output.
 
@@ -488,6 +507,9 @@ class LockManager:
             unaccounted = self._unaccounted()
             if not unaccounted or now_s >= self._started_s + GIVE_UP_S:
                 self._recovery.finish(unaccounted)
+                self._pass_early_asks(now_s)
+        if now_s >= self._pulse_at_s:
+            self._give_up(now_s)
         for session in self.sessions.values():
             if session.unverified is not None and not self.is_recovering and session.client in state.clients:
                 self._verify(session, session.unverified)

@@ -216,12 +216,17 @@ class Ask(_Item, frozen=True, tag="ask"):
     body: bytes
 
 
-class Answer(_Item, frozen=True, tag="answer"):
-    """Answers a question of `client`. When the manager passes it on, `client` is its sender."""
+class Answer(_Item, frozen=True, tag="answer", omit_defaults=True):
+    """Answers a question of `client`. When the manager passes it on, `client` is its sender.
+
+    It has an `error` if the responder has failed. If it `is_partial`, further parts follow.
+    """
 
     number: int
     client: ProcessId
     body: bytes | None
+    error: str = ""
+    is_partial: bool = False
 
 
 class ListWaits(_Item, frozen=True, tag="list-waits"):
@@ -363,7 +368,7 @@ class Question(_Item, frozen=True, tag="question"):
 
 
 class Gone(_Item, frozen=True, tag="gone"):
-    """Reports that a client will not answer the questions that it has received."""
+    """Reports that a client will not answer the questions that it has received. It may reconnect."""
 
     client: ProcessId
 

@@ -182,6 +182,10 @@ class LockQueues:
         """The number of locked names in each table. An interrupt can leave it too high."""
         self.gates: dict[int, Name] = {}
         """By table, the name of its gate, while that has a holder."""
+        self.name_holders: dict[Holder, None] = {}
+        """The holders of any names."""
+        self.non_rows: dict[Name, None] = {}
+        """The names without columns: gates, markers, advisory keys and new objects."""
         self.table_holders: dict[int, dict[LockMode, dict[Holder, None]]] = {}
         self.name_waits: dict[Name, list[NameWait]] = {}
         self.table_waits: list[TableWait] = []
@@ -277,16 +281,20 @@ class LockQueues:
     def take(self, holder: Holder, name: Name, strength: LockStrength) -> None:
         """Record a lock, whatever it conflicts with."""
         holder.record(name, strength)
+        self.name_holders[holder] = None
         if name not in self.holders:
             self.counts[name[0]] += 1
             self.holders[name] = {}
-        if not name[-1]:
-            self.gates[name[0]] = name
+        if not name[1]:
+            self.non_rows[name] = None
+            if not name[-1]:
+                self.gates[name[0]] = name
         self.holders[name][holder] = strength
 
     def take_free(self, holder: Holder, names: Sequence[Name], strength: LockStrength) -> None:
         """Like `take`, for keys of one table that have no holder."""
         holder.record_new(locks := dict.fromkeys(names, strength))
+        self.name_holders[holder] = None
         self.counts[names[0][0]] += len(locks)
         self.holders.update({name: {holder: strength} for name in locks})
 
@@ -308,9 +316,13 @@ class LockQueues:
                 if not holders:
                     del self.holders[name]
                     self.counts[name[0]] -= 1
-                    if not name[-1]:
-                        self.gates.pop(name[0], None)
+                    if not name[1]:
+                        self.non_rows.pop(name, None)
+                        if not name[-1]:
+                            self.gates.pop(name[0], None)
             holder.held.pop(name, None)
+        if not holder.held:
+            self.name_holders.pop(holder, None)
 
     def release_tables(self, holder: Holder, locks: Iterable[tuple[int, LockMode]]) -> None:
         """Like `release`, for tables."""

@@ -8,7 +8,17 @@ from itertools import filterfalse
 from math import inf
 from typing import NamedTuple
 
-from crescando.locking.messages import Acquire, Attempt, ManagerItem, Owner, Right, Space, Wanted, is_weak
+from crescando.locking.messages import (
+    Acquire,
+    Ask,
+    Attempt,
+    ManagerItem,
+    Owner,
+    Right,
+    Space,
+    Wanted,
+    is_weak,
+)
 from crescando.locking.modes import LockMode
 from crescando.locking.queues import Holder, Party, Wait
 from crescando.types import ProcessId
@@ -43,6 +53,8 @@ class Session:
         See `messages.LockReport`. Such a client sends no commit until its report is accepted.
     n_probes, n_replies : int
         The number of `Wanted` items that it has been sent, and of its replies.
+    early_asks : list of Ask
+        Its questions to members that have yet to report to a new manager.
     n_uncounted : int
         See `admission.has_overflowed`.
     pinned_s : float
@@ -57,6 +69,7 @@ class Session:
     holders: dict[int, RemoteHolder] = field(default_factory=dict)
     parties: dict[int, tuple[Party, set[int]]] = field(default_factory=dict)
     rights: dict[Space, Right] = field(default_factory=dict)
+    early_asks: list[Ask] = field(default_factory=list)
     probed_s: float = inf
     asked_s: float = -inf
     pinned_s: float = -inf

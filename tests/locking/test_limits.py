@@ -26,12 +26,15 @@ from crescando.locking.messages import (
     Surrender,
     TableTurn,
     Watch,
+    key_of,
+    marker_of,
 )
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import Holder, Party
 from tests.locking.bench import A, B, Bench, C, acquire, attempt, owner, report, row
 
 ROWS = Space(1, is_relation=False)
+MARKER = Lock(1, MARKER_KEY, LockStrength.KEY_SHARE)
 
 
 def test_a_marker_stands_for_the_rows_past_a_holders_limit_until_they_are_wanted():
@@ -46,13 +49,59 @@ def test_a_marker_stands_for_the_rows_past_a_holders_limit_until_they_are_wanted
     assert [type(each) for each in bench.send(A, End(1))[B]] == [Granted]
 
 
-def test_a_report_has_a_marker_for_the_rows_past_a_holders_limit(monkeypatch):
-    monkeypatch.setattr("crescando.locking.delegate.HOLDER_LOCKS_MAX", 10)
-    delegate, holder = LockDelegate(), Holder(Party())
-    for each in range(50):
+def locking(delegate, keys):
+    holder = Holder(Party())
+    for each in keys:
         delegate.take(holder, (1, (0,), (each,)), LockStrength.SHARE)
-    (hold,) = delegate.report(0.0).holds
-    assert hold.locks[10:] == (Lock(1, MARKER_KEY, LockStrength.KEY_SHARE),)
+    return holder
+
+
+@pytest.fixture
+def hashed(monkeypatch):
+    """The names that a delegate hashes. It lists at most ten rows."""
+    names = []
+    monkeypatch.setattr("crescando.locking.delegate.LISTED_MAX", 10)
+    monkeypatch.setattr("crescando.locking.delegate.key_of", lambda x: names.append(x) or key_of(x))
+    return names
+
+
+@pytest.mark.parametrize("is_recalled", [False, True])
+def test_a_client_lists_few_rows_however_many_holders_it_has(hashed, is_recalled):
+    delegate = LockDelegate()
+    large = locking(delegate, range(1000, 2000))
+    delegate.take(large, (1, (), ()), LockStrength.KEY_SHARE)
+    for start in range(0, 80, 4):
+        locking(delegate, range(start, start + 4))
+    if is_recalled:
+        delegate.rights[ROWS], delegate.recalled[ROWS] = Right.SOLE, False
+        delegate.surrender(ROWS, 0.0)
+    holds = (delegate.outbox[-1] if is_recalled else delegate.report(0.0)).holds
+    assert len(hashed) == 9
+    assert [len(each.locks) for each in holds[:2]] == [4, 4]
+    assert [each.locks for each in holds[2:-1]] == [(MARKER,)] * 18
+    assert holds[-1].locks == (Lock(1, b"", LockStrength.KEY_SHARE), MARKER)
+
+
+def test_a_large_release_lists_the_remaining_locks_instead(hashed):
+    delegate = LockDelegate()
+    holder = locking(delegate, range(1000))
+    (before,) = delegate.report(0.0).holds
+    delegate.release(holder, released := list(holder.held)[2:])
+    delegate.report_release(holder, released)
+    restated, ended = delegate.outbox
+    assert (hashed, len(restated.hold.locks)) == (list(holder.held), 2)
+    assert ended == End(before.owner.holder)
+    assert delegate.known == {restated.hold.owner.holder: holder}
+
+
+def test_a_marker_outlasts_a_large_write_while_it_stands_for_other_rows(hashed):
+    delegate = LockDelegate()
+    holder = locking(delegate, range(1000))
+    delegate.take(holder, marker_of(1), LockStrength.KEY_SHARE)
+    delegate.report(0.0)
+    delegate.release(holder, [marker_of(1)])
+    delegate.report_release(holder, [marker_of(1)])
+    assert not delegate.outbox
 
 
 def test_past_the_total_limit_only_large_holders_have_markers(monkeypatch):

@@ -126,8 +126,8 @@ def test_nowait_and_skip_locked_see_another_clients_locks_only_until_they_end(pa
 
 @pytest.mark.parametrize("is_delegated", [False, True])
 def test_locks_beyond_the_managers_limit_stop_only_their_rows(pair, pool, monkeypatch, is_delegated):
-    for module in "records", "delegate":
-        monkeypatch.setattr(f"crescando.locking.{module}.HOLDER_LOCKS_MAX", 1)
+    monkeypatch.setattr("crescando.locking.records.HOLDER_LOCKS_MAX", 1)
+    monkeypatch.setattr("crescando.locking.delegate.LISTED_MAX", 1)
     pair[0].sql("INSERT INTO a VALUES (4, 0), (5, 0), (6, 0)")
     if not is_delegated:
         increment(pair[1], "a")

@@ -11,8 +11,8 @@ from contextlib import suppress
 from functools import partial
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.foreign import Answering, LockAnswer, LockQuestion, ask, encode, question_in
-from crescando.client.locks.questions import Questions
+from crescando.client.locks.foreign import LockAnswer, LockQuestion, ask, encode, question_in
+from crescando.client.locks.questions import Questions, Reply
 from crescando.client.locks.state import FenceHolder, LockState
 from crescando.errors import CrescandoError
 from crescando.locking.messages import Question
@@ -72,18 +72,15 @@ def answer_for_fences(questions: Questions) -> None:
         questions.responders[topic] = partial(_respond, questions.state)
 
 
-def _respond(state: LockState, question: Question, answer: Answering) -> None:
+def _respond(state: LockState, question: Question, answer: Reply) -> None:
     asked = question_in(question)
 
-    def steps(holder: FenceHolder) -> Steps[None]:
-        body = None
-        try:
-            with suppress(CrescandoError):  # The holder has ended.
-                body = encode(LockAnswer(states=[(yield from _TOPICS[question.topic](holder, asked))]))
-        finally:
-            answer(body)
+    def steps(holder: FenceHolder) -> Steps[bytes | None]:
+        with suppress(CrescandoError):  # The holder has ended.
+            return encode(LockAnswer(states=[(yield from _TOPICS[question.topic](holder, asked))]))
+        return None
 
     if (holder := _holder_of(state, asked.table)) is None:
         answer(None)
     else:
-        holder.spawn(steps(holder))
+        holder.spawn(answer.after(steps(holder)))

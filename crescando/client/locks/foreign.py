@@ -1,6 +1,7 @@
 """What a transaction must know of the locks of others, in its own client and in those that share a table.
 
-The manager knows only hashes of names, and nothing of rows, so the other clients are asked.
+The manager knows only hashes of names, and nothing of rows, so the other clients are asked. Their store's
+thread answers, and must also reply to probes. Long questions and answers are therefore divided into parts.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.questions import Questions
+from crescando.client.locks.questions import Questions, Reply
 from crescando.client.locks.state import ClientHolder, Coverage, ImplicitLocks, LockState
 from crescando.errors import CrescandoError
 from crescando.locking.messages import Question
@@ -30,9 +31,8 @@ WireName = tuple[int, tuple[int, ...], Key]
 Locks = dict[Name, dict[Hashable, LockStrength]]
 """The holders of some names. Each is a `Locker`, or another client with its number for one."""
 
-Answering = Callable[[bytes | None], None]
-
-_PART_NAMES = 1 << 15
+_PART_NAMES = 1 << 14
+"""The names in one question, in one part of an answer, and between two pauses of a search."""
 
 _LOCKS, _WRITTEN, _EXAMINE = "locks", "written", "examine"
 
@@ -50,12 +50,16 @@ class Asker(Hashable, Protocol):
 
 
 class LockQuestion(msgspec.Struct, frozen=True, array_like=True):
-    """A question of a `holder` about a table, and about some of its names, which may have primary `keys`."""
+    """A question of a `holder` about a table, and about some of its names, which may have primary `keys`.
+
+    Unless it `accepts_parts`, its asker is a client of release 0.8.0, which needs the answer in one piece.
+    """
 
     table: int
     holder: int
     names: Sequence[WireName] = ()
     keys: Sequence[Key] = ()
+    accepts_parts: bool = False
 
 
 class LockAnswer(msgspec.Struct, frozen=True, array_like=True):
@@ -77,6 +81,7 @@ class LockAnswer(msgspec.Struct, frozen=True, array_like=True):
 
 
 encode = msgspec.msgpack.encode
+_decode_answer = msgspec.msgpack.Decoder(LockAnswer).decode
 
 
 def question_in(question: Question) -> LockQuestion:
@@ -96,8 +101,8 @@ def _restored(name: WireName) -> Name:
 
 
 def _restored_key(values: Key) -> Key:
-    """Replace each NaN by the one that matches itself in a dict."""
-    return tuple([each if each == each else math.nan for each in values])
+    """Restore `integrity.keys.NULL`, which arrives as a list, and the NaN that matches itself in a dict."""
+    return tuple([_restored_key(x) if type(x) is list else x if x == x else math.nan for x in values])
 
 
 def ask(
@@ -107,22 +112,27 @@ def ask(
     if not clients:
         return {}
     yield (asked := questions.ask(topic, encode(question), clients))
-    return {client: msgspec.msgpack.decode(body, type=LockAnswer) for client, body in asked.result().items()}
+    return {client: _decode_answer(body) for client, body in asked.result().items()}
 
 
 # The locked rows of a table.
 
 
-def local_locks(state: LockState, table_id: int, without: object) -> Locks:
-    """Return the row locks that this client's transactions hold in a table."""
-    with state.mutex:  # The store's thread needs it too, so the slow part follows.
-        current = cast("Locks", state.queues.holders.copy())
-    locks = Locks()
-    for name, holders in current.items():
-        if name[0] == table_id and name[1] and len(holders) > (without in holders):
-            (others := holders.copy()).pop(without, None)
-            locks[name] = others
-    return locks
+def _local_locks(
+    state: LockState, table_id: int, without: object, receive: Callable[[Locks], None]
+) -> Steps[None]:
+    """Pass the row locks that this client's transactions hold in a table to a function, in parts."""
+    with state.mutex:
+        current = cast("Locks", state.queues.holders.copy() if state.queues.counts.get(table_id) else {})
+    for number, part in enumerate(in_parts(current)):
+        if number:
+            yield state.pause()
+        locks = Locks()
+        for name in part:
+            if name[0] == table_id and name[1] and len(holders := current[name]) > (without in holders):
+                (others := holders.copy()).pop(without, None)
+                locks[name] = others
+        receive(locks)
 
 
 def in_parts(names: Iterable[Name]) -> Iterator[list[Name]]:
@@ -134,19 +144,42 @@ def in_parts(names: Iterable[Name]) -> Iterator[list[Name]]:
 
 def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
     """Return the row locks that all other transactions hold in a table."""
-    clients = yield from locker.sharers(table)
-    answers = yield from ask(locker.questions, _LOCKS, LockQuestion(table, locker.number), clients)
-    locks = local_locks(locker.questions.state, table, locker)
-    for client, answer in answers.items():
-        for name, number, strength in answer.locks:
+    locks = Locks()
+
+    def add_remote(client: ProcessId, body: bytes) -> None:
+        for name, number, strength in _decode_answer(body).locks:
             locks.setdefault(_restored(name), {})[client, number] = strength
+
+    def add_local(part: Locks) -> None:
+        for name in part.keys() & locks.keys():
+            part[name] |= locks[name]
+        locks.update(part)
+
+    if clients := (yield from locker.sharers(table)):
+        question = encode(LockQuestion(table, locker.number, accepts_parts=True))
+        yield (asked := locker.questions.ask(_LOCKS, question, clients, on_part=add_remote))
+        for client, body in asked.result().items():
+            add_remote(client, body)
+    yield from _local_locks(locker.questions.state, table, locker, add_local)
     return locks
 
 
-def _on_locks(state: LockState, question: Question, answer: Answering) -> None:
-    locks = local_locks(state, question_in(question).table, None)
-    listed = [(name, cast("Holder", x).number, held) for name in locks for x, held in locks[name].items()]
-    answer(encode(LockAnswer(locks=listed)))
+def _on_locks(state: LockState, question: Question, answer: Reply) -> None:
+    asked, listed = question_in(question), list[tuple[Name, int, LockStrength]]()
+
+    def add(locks: Locks) -> None:
+        if listed and asked.accepts_parts:
+            answer.send_part(encode(LockAnswer(locks=listed)))
+            listed.clear()
+        listed.extend(
+            (name, cast("Holder", x).number, held) for name in locks for x, held in locks[name].items()
+        )
+
+    def steps() -> Steps[bytes]:
+        yield from _local_locks(state, asked.table, None, add)
+        return encode(LockAnswer(locks=listed))
+
+    state.run_in_turns(answer.after(steps()))
 
 
 # Whether locked rows have been written.
@@ -154,8 +187,13 @@ def _on_locks(state: LockState, question: Question, answer: Answering) -> None:
 
 def only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
     """Return those of some primary keys that other transactions have locked, but that none has written."""
-    if not rows:
-        return []
+    keys = []
+    for start in range(0, len(rows), _PART_NAMES):
+        keys += yield from _only_locked(locker, rows[start : start + _PART_NAMES])
+    return keys
+
+
+def _only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
     question = LockQuestion(rows[0][0][0], locker.number, *zip(*rows, strict=True))
     answers = yield from ask(
         locker.questions, _WRITTEN, question, (yield from locker.sharers(question.table))
@@ -178,7 +216,7 @@ def _states(state: LockState, rows: Iterable[tuple[Name, Key]], without: object)
     return states
 
 
-def _on_written(state: LockState, question: Question, answer: Answering) -> None:
+def _on_written(state: LockState, question: Question, answer: Reply) -> None:
     asked = question_in(question)
     answer(encode(LockAnswer(states=_states(state, zip(asked.names, asked.keys, strict=True), None))))
 
@@ -188,6 +226,13 @@ def _on_written(state: LockState, question: Question, answer: Answering) -> None
 
 def examine_everywhere(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
     """Have the implicit locks on some names made explicit, here and in some other clients."""
+    coverage = Coverage()
+    for part in in_parts(names):
+        coverage |= yield from _examine_part(locker, part, clients)
+    return coverage
+
+
+def _examine_part(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
     state, coverage = locker.questions.state, Coverage()
     for each in state.implicit_besides(locker, names[0][0]):
         _unite(coverage, (yield from each.examine(locker, names)))
@@ -213,25 +258,19 @@ def _add_unrecorded(state: LockState, names: Sequence[Name], requester: object, 
     _unite(coverage, {name: (strength, True) for name, strength in strongest.items()})
 
 
-def _on_examine(state: LockState, question: Question, answer: Answering) -> None:
+def _on_examine(state: LockState, question: Question, answer: Reply) -> None:
     asked = question_in(question)
 
-    def finish(coverage: Coverage) -> None:
+    def steps(implicit: Sequence[ImplicitLocks]) -> Steps[bytes]:
+        coverage: Coverage = {}
+        for each in implicit:
+            # It fails if the holder has ended. Validation covers any other cause.
+            with suppress(CrescandoError):
+                _unite(coverage, (yield from each.examine((question.client, asked.holder), asked.names)))
         _add_unrecorded(state, asked.names, None, coverage)
         covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
-        answer(encode(LockAnswer(covered=covered)))
+        return encode(LockAnswer(covered=covered))
 
-    def steps(implicit: Sequence[ImplicitLocks]) -> Steps[None]:
-        coverage: Coverage = {}
-        try:
-            for each in implicit:
-                # It fails if the holder has ended. Validation covers any other cause.
-                with suppress(CrescandoError):
-                    _unite(coverage, (yield from each.examine((question.client, asked.holder), asked.names)))
-        finally:
-            finish(coverage)
-
-    if implicit := state.implicit.get(asked.table):
-        implicit[0].spawn(steps(implicit))
-    else:
-        finish({})
+    implicit = state.implicit.get(asked.table, ())
+    run = implicit[0].spawn if implicit else state.run_in_turns
+    run(answer.after(steps(implicit)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Protocol, cast
 from weakref import WeakSet
 
@@ -204,6 +205,17 @@ class LockState:
             self.backend.flush_locks()
         if self.queues.granted:
             self.uninterrupted(self._wake)
+
+    def pause(self) -> Promise[None]:
+        """Return a promise for the next turn of the store's thread, which long work must not keep."""
+        resumed = Promise[None]()
+        self.backend.call_later(0.0, lambda: resumed.set_result(None))
+        return resumed
+
+    def run_in_turns(self, steps: Steps[None], _: object = None) -> None:
+        """Run steps that wait only for `pause`, in the store's thread."""
+        if (awaited := next(steps, None)) is not None:
+            awaited.add_done_callback(partial(self.run_in_turns, steps))
 
     def uninterrupted(self, work: Callable[[], None]) -> None:
         """Call `work` where no signal handler runs. Calling it twice must be harmless."""
