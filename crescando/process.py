@@ -59,6 +59,8 @@ class ProcessCore(Protocol):
     A core may also define ``on_progress(peer, now_s)``. It is called several times a second while a long
     message arrives from `peer` or is being read by it. This proves that the peer is running, and that other
     messages may be waiting in the connection. No turn follows, so the method should only postpone timeouts.
+
+    The optional ``on_cut_off(peer)`` follows `on_disconnected` unless the peer's host has closed it.
     """
 
     @property

@@ -172,6 +172,10 @@ class Pump:
         if self._channels.get(channel.peer) is channel:
             del self._channels[channel.peer]
             self._guard(lambda now_s: self.core.on_disconnected(channel.peer, now_s))
+            if (on_cut_off := getattr(self.core, "on_cut_off", None)) and getattr(
+                channel, "is_cut_off", False
+            ):
+                self._guard(lambda _: on_cut_off(channel.peer))
 
     def refused(self, peer: ProcessId) -> None:
         self._guard(lambda now_s: self.core.on_refused(peer, now_s))

@@ -108,6 +108,8 @@ class Channel(ABC):
     """One end of a connection to the authenticated process ``peer``."""
 
     peer: ProcessId
+    is_cut_off = False
+    """Whether it has ended although the peer's host has not closed it, such as by a timeout."""
 
     @abstractmethod
     def send(self, message: Any) -> None:

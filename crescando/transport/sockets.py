@@ -481,6 +481,7 @@ class SocketTransport(NetworkTransport):
             channel = link.channel
             logger.info("connection from %s to %s closed: %s", channel.owner, channel.peer, cause.text)
             self._forget(channel)
+            channel.is_cut_off = cause not in DISCONNECTS
             if channel.endpoint is not None:
                 if self._link_of((channel.owner, channel.peer)) is None:
                     self._backoff.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())

@@ -125,7 +125,7 @@ class Supervisor[C: StoreConfig]:
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         self._connected.add(peer)
         if peer in self._detector.members:
-            self._detector.members[peer].refusals = 0
+            self._detector.members[peer].refusals, self._detector.members[peer].has_hung_up = 0, False
             # A connection does not prove that the process is alive; only its reply does.
             self._ping(peer, now_s)
         else:
@@ -136,9 +136,15 @@ class Supervisor[C: StoreConfig]:
         self.history.on_disconnected(peer)
         self._retirement.on_disconnected(peer)
         if peer in self._detector.members:
+            self._detector.members[peer].has_hung_up = True
             self._connect(peer)
         else:
             self.multicast.on_disconnected(peer, now_s)
+
+    def on_cut_off(self, peer: ProcessId) -> None:
+        """Record that the end of a connection is no evidence that its process has ended."""
+        if peer in self._detector.members:
+            self._detector.members[peer].has_hung_up = False
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         self._detector.on_refused(peer)
@@ -315,6 +321,7 @@ class Supervisor[C: StoreConfig]:
             if process not in self._detector.members:
                 self._connect(process)
         self._detector.set_members(others, now_s, are_nodes=self.oversight is not None)
+        self._detector.set_lock_holders({each.process for each in self.follower.config.catalog.locks})
         before = self._supers, self._storages
         self._supers = tuple(sorted(process for process in members if process.role == self.me.role))
         self._storages = tuple(sorted(process for process in members if process.role == "storage"))

@@ -7,6 +7,9 @@ lost.
 Lag is no evidence against a replica that reports work on its deliveries. Since an endless loop looks the
 same, one that the others can replace gets only a multiple of the time that they have needed.
 
+A client with advisory locks may still be doing the work that they protect, which nothing validates. It
+therefore has `LOCK_HOLDER_S`, unless its host has closed its connection, as happens when a process ends.
+
 Silence during an outage is no evidence of a failure, and connections recover one after another. The timers
 of silent members therefore restart:
 
@@ -39,6 +42,9 @@ NEEDED_LAG_S = 60.0
 
 WORKING_LAG_S, WORKING_LAG_FACTOR = 60.0, 6
 """A working replica may lag for this time, plus this multiple of the longest lag that another has had."""
+
+LOCK_HOLDER_S = 60.0
+"""How long a client with advisory locks can be silent."""
 
 IDLE_FACTOR = 3
 """Work may pause for this multiple of `suspicion_s`, as when a statement's result is written to disk."""
@@ -93,6 +99,8 @@ class Peer:
         The longest time for which the leader has reported it.
     is_lagging : bool
         Whether the leader reports it, and no work explains that.
+    has_locks, has_hung_up : bool
+        Whether it holds advisory locks, and whether its host has closed its last connection.
     """
 
     heard_s: float
@@ -110,6 +118,8 @@ class Peer:
     is_lagging: bool = False
     is_lost: bool = False
     is_full: bool = False
+    has_locks: bool = False
+    has_hung_up: bool = False
 
 
 class FailureDetector:
@@ -133,6 +143,11 @@ class FailureDetector:
         for process, peer in self.members.items():
             if are_nodes and process.role == "storage" and process not in known:
                 peer.starting_until_s = now_s + FIRST_CONTACT_FACTOR * self.timing.suspicion_s
+
+    def set_lock_holders(self, holders: Collection[ProcessId]) -> None:
+        """Record which members hold advisory locks."""
+        for process, peer in self.members.items():
+            peer.has_locks = process in holders
 
     def set_routers(self, routers: Iterable[ProcessId], now_s: float) -> None:
         self._routers = {each: self._routers.get(each) or self._new_peer(now_s) for each in routers}
@@ -229,6 +244,8 @@ class FailureDetector:
 
     def is_overdue(self, peer: Peer, now_s: float) -> bool:
         """Return whether a member appears to have failed."""
+        if peer.has_locks and not peer.has_hung_up and now_s < peer.heard_s + LOCK_HOLDER_S:
+            return False
         return self.is_unreachable(peer, now_s) or (peer.is_lagging and now_s >= peer.lag_from_s)
 
     def is_unreachable(self, peer: Peer, now_s: float) -> bool:

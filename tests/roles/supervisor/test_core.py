@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import numpy as np
+import pytest
 
 from crescando.process import Output
 from crescando.protocol.messages import Ping, Pong, WatchReply
@@ -13,7 +14,7 @@ from crescando.roles.supervisor.core import SuperTiming, Supervisor
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.batch import gather, submission
-from crescando.routing.control import OpenInquiry
+from crescando.routing.control import OpenInquiry, SetLock
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
 from crescando.routing.events import Event, Joined
 from crescando.routing.rubberband import ConfigMessage, Join, Rubberband, Suspect, Trust, decode_message
@@ -30,7 +31,8 @@ ME, PEER = super_(1), super_(2)
 S0, S1 = storage(0), storage(1)
 FIRST = super_(0)
 CONFIG = simple(2, 2, n_supers=3)
-EVERYBODY = (S0, S1, PEER, FIRST, CLIENT)
+NODES = (S0, S1, PEER, FIRST)
+EVERYBODY = (*NODES, CLIENT)
 
 
 def super_core(
@@ -468,3 +470,37 @@ def test_one_that_joined_knows_what_happened_since() -> None:
     (told,) = sent(watch.core.flush(watch.now_s), WatchReply)
 
     assert told == WatchReply(7, position(1, 0), position(1, 0), ())
+
+
+def _with_advisory_lock() -> Watch:
+    watch = Watch()
+    watch.connect(*EVERYBODY)
+    watch.deliver(CLIENT, SetLock(b"job", 0, is_exclusive=True))
+    watch.pass_time(1.0)
+    return watch
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+def test_a_silent_client_keeps_its_advisory_locks_for_a_minute(times_out: bool) -> None:
+    watch = _with_advisory_lock()
+    watch.core.on_message(ROUTER, ConfigState(0, b"", (CLIENT,)), watch.now_s)
+    watch.pass_time(30.0, alive=NODES)
+    if times_out:
+        watch.core.on_disconnected(CLIENT, watch.now_s)
+        watch.core.on_cut_off(CLIENT)
+    watch.pass_time(29.5, alive=NODES)
+    assert watch.votes() == []
+    watch.pass_time(1.0, alive=NODES)
+    assert watch.votes() == [OpenInquiry(CLIENT)]
+
+
+@pytest.mark.parametrize("event", ["exits", "has released"])
+def test_other_silent_clients_get_no_such_time(event: str) -> None:
+    watch = _with_advisory_lock()
+    watch.pass_time(10.0, alive=NODES)
+    if event == "exits":
+        watch.core.on_disconnected(CLIENT, watch.now_s)
+    else:
+        watch.deliver(CLIENT, SetLock(b"job", 0, is_exclusive=None))
+    watch.pass_time(0.5, alive=NODES)
+    assert watch.votes() == [OpenInquiry(CLIENT)]
