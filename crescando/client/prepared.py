@@ -171,8 +171,9 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         self._dispatcher = dispatcher
         self._table = table
         self._build = build
+        dispatcher = dispatcher.joined()
         try:
-            self._plan = self._prepare(dispatcher.backend.catalog(), dispatcher.schema(table))
+            self._plan = self._prepare(dispatcher.catalog(), dispatcher.schema(table))
         except SCHEMA_ERRORS as error:
             dispatcher.recheck_catalog(error)
             raise
@@ -180,8 +181,10 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation with these parameter values and return its handle."""
         refuse_reentry()
-        plan = self._current()
-        return plan.handle(self._dispatcher.send_one(plan.prepared.request(params), plan.origin, params))
+        dispatcher = self._dispatcher if self._dispatcher.find_block is None else self._dispatcher.joined()
+        plan = self._current(dispatcher)
+        handle = plan.handle(dispatcher.send_one(plan.prepared.request(params), plan.origin, params))
+        return dispatcher.track(handle) if dispatcher.is_transaction else handle
 
     def many(self, params_list: Sequence[Params]) -> list[H]:
         """Submit one operation per set of values, in order, as a batch.
@@ -215,17 +218,17 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         params_list = [] if params_list is None else parameter_sets(params_list, self._is_named)
         if not params_list:
             return []
-        plan = self._current()
+        plan = self._current(dispatcher := self._dispatcher.joined())
         requests = plan.prepared.requests(params_list)
-        futures = self._dispatcher.send(requests, [plan.origin] * len(params_list), params_list)
+        futures = dispatcher.send(requests, [plan.origin] * len(params_list), params_list)
         handles: list[H] = []
         for span in yielding_slices(len(futures)):
             handles += map(plan.handle, futures[span])
-        return handles
+        return list(map(dispatcher.track, handles)) if dispatcher.is_transaction else handles
 
     def bind(self, params: Params = ()) -> BoundOperation[H]:
         """Bind values without submitting, for `Session.submit_many` or a write batch."""
-        plan = self._current()
+        plan = self._current(self._dispatcher.joined())
         return BoundOperation(plan.prepared.request(params), plan.handle, self, params, plan.origin)
 
     def explain(self, params: Params = (), *, timeout_s: float | None = None) -> tuple[Explanation, ...]:
@@ -236,7 +239,7 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         tuple of Explanation
             One per reachable process. Print one for a readable plan.
         """
-        request = self._current().prepared.request(params)
+        request = self._current(self._dispatcher).prepared.request(params)
         self._dispatcher.check_entry()
         future = self._dispatcher.backend.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
@@ -248,14 +251,14 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         keys = self._plan.prepared.template.keys()
         return any(isinstance(key, str) for key in keys)
 
-    def _current(self) -> _CurrentPlan[H]:
+    def _current(self, dispatcher: Dispatcher) -> _CurrentPlan[H]:
         """Return the plan for the cached catalog, preparing it again if its table or a function changed."""
         plan = self._plan
         is_outdated = plan.origin.functions and plan.origin.functions.are_outdated()
-        catalog = self._dispatcher.backend.catalog()
+        catalog = dispatcher.catalog() if dispatcher.is_transaction else dispatcher.backend.catalog()
         if catalog is not plan.catalog or is_outdated:
-            with self._dispatcher.on_cached_catalog():
-                schema = self._dispatcher.schema(self._table)
+            with dispatcher.on_cached_catalog():
+                schema = dispatcher.schema(self._table)
             if not is_outdated and (schema is plan.origin.schema or schema == plan.origin.schema):
                 plan = msgspec.structs.replace(plan, catalog=catalog)
             else:
@@ -369,6 +372,11 @@ def submit_many(dispatcher: Dispatcher, operations: Sequence[BoundOperation[Any]
     refuse_reentry()
     if not operations:
         return []
+    dispatcher = dispatcher.joined()
+    if dispatcher.is_transaction:  # Its statements are of one kind, and on one table.
+        return [
+            dispatcher.track(x.handle(dispatcher.send_one(x.request, x.origin, x.params))) for x in operations
+        ]
     futures = dispatcher.send(
         [each.request for each in operations],
         [each.origin for each in operations],

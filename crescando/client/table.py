@@ -84,7 +84,7 @@ class Table:
 
     Writes return a `WriteHandle` without waiting for execution: call its ``result()``, or await it, to
     see row counts and errors. Reads block; their ``_nowait`` forms return a `ReadHandle`. Every statement
-    is validated before it is sent.
+    is validated before it is sent. After BEGIN, the caller's reads and writes are part of its transaction.
 
     A predicate (``where``) is an expression such as ``col("origin") == "JFK"``, an SQL string with ``?``
     or ``:name`` parameters, or None for all rows. In SQL, strings take single quotes; column names that
@@ -109,8 +109,18 @@ class Table:
     """
 
     def __init__(self, dispatcher: Dispatcher, name: str) -> None:
-        self._dispatcher = dispatcher
+        self._opened_on = dispatcher
         self.name = name
+
+    @property
+    def _dispatcher(self) -> Dispatcher:
+        """The dispatcher of the caller's next operation; see `Dispatcher.joined`."""
+        dispatcher = self._opened_on
+        return dispatcher if dispatcher.find_block is None else dispatcher.joined()
+
+    def _for_ddl(self) -> Dispatcher:
+        self._opened_on.refuse_in_block(f"this change of table {self.name!r}", "ALTER TABLE")
+        return self._opened_on
 
     @property
     def schema(self) -> TableSchema:
@@ -184,7 +194,7 @@ class Table:
             if error.sqlstate != "2BP01":  # Only a client can rewrite the views that use the column.
                 raise
             old = self._stored_name(old)
-            alter_table(self._dispatcher, self.name, lambda schema: schema.renamed(old, new), timeout_s)
+            alter_table(self._for_ddl(), self.name, lambda schema: schema.renamed(old, new), timeout_s)
 
     def rename_column_nowait(self, old: str, new: str) -> ControlHandle[None]:
         """Like `rename_column`, but return a handle. It is refused if a view uses the column."""
@@ -210,7 +220,7 @@ class Table:
                 schema, constraints=(*schema.constraints, new_constraint(constraint, schema))
             )
 
-        alter_table(self._dispatcher, self.name, added, timeout_s)
+        alter_table(self._for_ddl(), self.name, added, timeout_s)
 
     def drop_constraint(self, name: str, *, timeout_s: float | None = None) -> None:
         """Drop a constraint by its name in ``schema.constraints``, or the primary key by ``schema.key_name``.
@@ -222,14 +232,14 @@ class Table:
         RefusedError
             If a foreign key references its columns.
         """
-        alter_table(self._dispatcher, self.name, lambda schema: without_constraint(schema, name), timeout_s)
+        alter_table(self._for_ddl(), self.name, lambda schema: without_constraint(schema, name), timeout_s)
 
     def _stored_name(self, column: str) -> str:
         schema = self._dispatcher.catalog().get(self.name)
         return column if schema is None else schema.column_meant_by(column)
 
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
-        self._dispatcher.check_entry()
+        self._for_ddl().check_entry()
         self._dispatcher.before_ddl(self.name)
         future = change(self.name, *arguments)
         return ControlHandle(
@@ -602,7 +612,7 @@ class Table:
             request = functions.run(statement.bind, values).request
             return request if request.schema == schema else statement.again(values, {schema.name: schema})
 
-        return Feed(self._dispatcher, self.name, bind, keep, after, retain_s, by_stored_key)
+        return Feed(self._opened_on, self.name, bind, keep, after, retain_s, by_stored_key)
 
     # Prepared statements.
     def prepare_select(
@@ -662,13 +672,13 @@ class Table:
 
     def _prepare(self, build: Build) -> PreparedStatement[Any]:
         try:
-            return PreparedStatement(self._dispatcher, self.name, build)
+            return PreparedStatement(self._opened_on, self.name, build)
         except SCHEMA_ERRORS as error:
             if not self._may_retry(
                 error,
             ):
                 raise
-        return PreparedStatement(self._dispatcher, self.name, build)
+        return PreparedStatement(self._opened_on, self.name, build)
 
     def _may_retry(self, error: StatementError, *inputs: object) -> bool:
         """Refresh the catalog after a schema error; return whether the call can be repeated with `inputs`.
@@ -690,16 +700,17 @@ class Table:
         *options: Any,
     ) -> Any:
         """Run a read to completion, retrying once after a stale cached schema or an interruption."""
-        read = partial(submit_once, self._dispatcher, self.name, params, build, where, None, *options)
-        known = self._dispatcher.backend.catalog().get(self.name)
+        dispatcher = self._dispatcher
+        read = partial(submit_once, dispatcher, self.name, params, build, where, None, *options)
+        known = dispatcher.backend.catalog().get(self.name)
         try:
             handle = read()
         except SCHEMA_ERRORS as error:
             self._refresh(error, timeout_s)
-            if self._dispatcher.backend.catalog().get(self.name) == known:
+            if dispatcher.backend.catalog().get(self.name) == known:
                 raise
             handle = read()
-        deadline = Deadline(checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        deadline = Deadline(checked_timeout(timeout_s, dispatcher.timeout_s))
         try:
             return handle.only_result(timeout_s)
         except ReadInterruptedError:

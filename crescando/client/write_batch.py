@@ -12,8 +12,8 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from crescando.client.execution.backend import OperationFuture, reported_number
-from crescando.client.execution.batches import BatchSource, combine_writes, rows_of
-from crescando.client.execution.dispatcher import Dispatcher, Rebindable
+from crescando.client.execution.batches import combine_writes, rows_of
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import WriteBatchHandle, WriteHandle
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
@@ -52,6 +52,10 @@ class BatchDispatcher(Dispatcher):
     def home(self) -> Dispatcher:
         """The session's dispatcher."""
         return self._home
+
+    def catalog(self) -> Catalog:
+        """Return the tables that the caller sees, also after BEGIN."""
+        return self._home.joined().catalog()
 
     @property
     def operation(self) -> OperationFuture:
@@ -140,7 +144,7 @@ class BatchDispatcher(Dispatcher):
         if self._requests:
             self._end_reason = "submitting the write batch failed"
             combined = checked_size(combine_writes(self._requests), self._home.backend.request_bytes_max)
-            self._operation = self._home.send_one(combined, BatchSource(self._sources), self._inputs)
+            self._operation = self._home.joined().send_batch(combined, self._sources, self._inputs)
 
     def abandon(self, reason: str) -> None:
         """End the write batch without sending it."""

@@ -10,6 +10,7 @@ dispatcher. A dispatcher belongs to a transaction if it is not its own `home`.
 
 from __future__ import annotations
 
+from asyncio import _get_running_loop
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
@@ -35,7 +36,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, ch
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
 from crescando.common.signals import refuse_blocking
-from crescando.common.threads import CANNOT_WAIT, Future
+from crescando.common.threads import CANNOT_WAIT, Future, cannot_wait
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
 from crescando.engine.statement.row_errors import LargeResultError
@@ -271,11 +272,17 @@ _Pending = dict[Waitable, "StatementRun | TransactionDispatcher"]
 class Executor:
     """Runs SQL statements through a dispatcher. It is thread-safe.
 
-    `translating` returns the executor that translates a string for this one.
+    `translating` returns the executor that translates a string for this one. `on_begin` opens the
+    transaction of a BEGIN statement, in this executor or another.
     """
 
-    def __init__(self, dispatcher: Dispatcher, translating: Callable[[Executor], Any]) -> None:
-        self._translating = translating
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        translating: Callable[[Executor], Any],
+        on_begin: Callable[[Mode], object] | None = None,
+    ) -> None:
+        self._translating, self._on_begin = translating, on_begin
         self._dispatcher, self._home = dispatcher, dispatcher.home
         self._transaction: TransactionDispatcher | None = None
         self.dispatcher = dispatcher
@@ -283,7 +290,7 @@ class Executor:
         self._queued: _Pending = {}
         self._reading: _Pending = {}
         self._commits: set[Waitable] = set()
-        """The commits that have been sent without a worker, and whose outcome is still unknown."""
+        """The commits that have been sent without a worker, and the work that it must `follow`."""
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
         shared = dispatcher.root.shared
@@ -419,17 +426,40 @@ class Executor:
 
     def begin(self, level: str | None, is_read_only: bool = False) -> None:
         """See `SqlRunner.begin`."""
+        self._check_control("begin")
+        self.open(_mode_of(level, is_read_only, self._home.locking.is_default))
+
+    def open(self, mode: Mode) -> TransactionDispatcher:
+        """Begin the transaction of the following statements."""
         from crescando.transactions.dispatcher import TransactionDispatcher
 
-        self._check_control("begin")
         home = self._home
-        mode = _mode_of(level, is_read_only, home.locking.is_default)
         with home.lock:
             if self._transaction is not None:
                 raise StatementError(
                     "cannot BEGIN: a transaction is already open; end it first", sqlstate="25001"
                 )
             self.dispatcher = self._transaction = TransactionDispatcher(home, home.timeout_s, None, mode)
+            return self._transaction
+
+    def follow(self, awaited: Waitable) -> None:
+        """Make later statements wait for the work of another executor."""
+        if not awaited.done():
+            self._commits.add(awaited)
+            self._queued[awaited] = StatementRun(self._dispatcher, 0.0)
+            awaited.add_done_callback(lambda _: self._forget_commit(awaited))
+
+    def queue_barrier(self) -> list[Waitable]:
+        """Return what to wait for until the session's writes so far need no further attempt."""
+        order = self._home.order
+        if self._queued or not order.barrier().done():
+            self.enqueue(self._dispatcher, lambda _: block_all([order.barrier()], None))
+        return list(self._queued.copy())
+
+    def catch_up(self) -> None:
+        """Wait for the queued statements, unless that would block an event loop or their own worker."""
+        if self._queued and _get_running_loop() is None and not (cannot_wait() or self._queue.is_current):
+            self.blocking(self.new_run(None), lambda: None)
 
     def export_snapshot(self) -> Any:
         """See `SqlRunner.export_snapshot`."""
@@ -448,6 +478,11 @@ class Executor:
             transaction.adopt_snapshot(snapshot)
         return snapshot is not None
 
+    @property
+    def _scope(self) -> str:
+        """Where a control statement looks for its transaction, for an error message."""
+        return " in this thread or task" if self._home.root is self._home else ""
+
     def _transaction_for(self, verb: str) -> TransactionDispatcher:
         """Return the transaction that a control statement applies to, and leave it if that is its end."""
         own = self._check_control(verb)
@@ -455,7 +490,8 @@ class Executor:
             current = own or self._transaction
             if current is None:
                 raise StatementError(
-                    f"cannot {verb.upper()}: no transaction is open; run BEGIN first", sqlstate="25P01"
+                    f"cannot {verb.upper()}: no transaction is open{self._scope}; run BEGIN first",
+                    sqlstate="25P01",
                 )
             if verb in ("commit", "rollback"):
                 self.dispatcher, self._transaction = self._dispatcher, None
@@ -470,7 +506,9 @@ class Executor:
         if params:
             raise StatementError(f"{verb.upper()} takes no parameters")
         if verb == "begin":
-            self.begin(control.level, bool(control.is_read_only))
+            self._check_control(verb)
+            mode = _mode_of(control.level or "read committed", bool(control.is_read_only), True)
+            (self._on_begin or self.open)(mode)
             return lambda: None
         current = self._transaction_for(verb)
 

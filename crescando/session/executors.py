@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
@@ -13,10 +14,11 @@ if TYPE_CHECKING:
     from crescando.expressions.binder.template import Params
     from crescando.query.executor import Executor
     from crescando.query.postgres.executor import PostgresExecutor
+    from crescando.transactions.mode import Mode
 
 
 class Executors:
-    """The executors of one dispatcher.
+    """The executors of one dispatcher. `Executor` describes `on_begin`.
 
     Attributes
     ----------
@@ -24,8 +26,8 @@ class Executors:
         Runs the translated statements, and has the queue and the transaction. None before the first use.
     """
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
-        self._dispatcher = dispatcher
+    def __init__(self, dispatcher: Dispatcher, on_begin: Callable[[Mode], object] | None = None) -> None:
+        self._dispatcher, self._on_begin = dispatcher, on_begin
         self.core: Executor | None = None
         self._sql: PostgresExecutor | None = None
 
@@ -57,7 +59,7 @@ class Executors:
 
             self._dispatcher.home.check_usable()
             with self._dispatcher.lock:
-                self.core = self.core or Executor(self._dispatcher, _translating)
+                self.core = self.core or Executor(self._dispatcher, _translating, self._on_begin)
         return self.core
 
 

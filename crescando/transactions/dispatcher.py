@@ -531,7 +531,7 @@ class TransactionDispatcher(Dispatcher):
         return [StatementFlight(self, statement, index) for index in range(len(parts))]
 
     def send_batch(
-        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+        self, combined: Request, sources: Sequence[Rebindable], inputs: Sequence[Any]
     ) -> OperationFuture:
         """Queue the writes of a write batch, on any tables, as one atomic statement."""
         self.check_usable()
@@ -542,7 +542,7 @@ class TransactionDispatcher(Dispatcher):
             own.submit("savepoint", "")()
             outcomes: list[WriteOutcome] = []
             try:
-                for request, source, values in zip(requests, sources, inputs, strict=True):
+                for request, source, values in zip(writes_of(combined), sources, inputs, strict=True):
                     outcomes += yield from self._runner.execute(None, [[request]], [source], [values], True)
             except Exception:
                 self._work.blind.clear()

@@ -581,6 +581,12 @@ class Dispatcher:
             reads = [(shape_without_reuse(shape), parameters) for shape, parameters in reads]
         return self.backend.scan_now(reads, self.party is None)
 
+    def send_batch(
+        self, combined: Request, sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> OperationFuture:
+        """Submit a write batch, which has a source and an input for each of its writes."""
+        return self.send_one(combined, BatchSource(sources), inputs)
+
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
         from crescando.client.execution.together import ConsistentReads

@@ -63,7 +63,7 @@ class BlockHome(Dispatcher):
         self._session, self.statements, self.lock = session, session.statements, session.lock
         self.unread, self.renewals, self.locking = session.unread, session.renewals, session.locking
         self.reuse, self.sessions, self.is_read_only = session.reuse, session.sessions, session.is_read_only
-        self.current_values, self.atomic_statements = session.current_values, session.atomic_statements
+        self.atomic_statements = session.atomic_statements
 
     @property
     def root(self) -> Dispatcher:

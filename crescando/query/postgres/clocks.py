@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from time import time
-from typing import NamedTuple
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, NamedTuple, cast
+from weakref import WeakKeyDictionary, ref
 
 from msgspec.structs import replace
 
@@ -18,6 +19,9 @@ from crescando.sql.lexer import scan
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, setting_of
+
+if TYPE_CHECKING:
+    from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class SetZone(NamedTuple):
@@ -110,23 +114,38 @@ class Clocks:
     def of(self, dispatcher: Dispatcher) -> Clock:
         """Return the clock for a statement. The first one of a transaction fixes its time."""
         if not dispatcher.is_transaction:
-            return self._clocks.get(dispatcher.home, ACTUAL) if self._has_settings else ACTUAL
+            return self._clocks.get(dispatcher.session, ACTUAL) if self._has_settings else ACTUAL
         return self._clocks.get(dispatcher) or self._clocks.setdefault(
             dispatcher, self.of(dispatcher.home)._replace(start_s=time())
         )
 
     def apply(self, dispatcher: Dispatcher, command: SetClock) -> None:
-        """Change a setting. A rollback does not undo the change to the session."""
+        """Change a setting. A rollback of the dispatcher's transaction undoes that."""
         dispatcher.check_usable()
         self._has_settings = True
         for each in _owners(dispatcher, command.is_local):
             old = self.of(each)
+            if dispatcher.is_transaction:
+                undo = partial(self._restore, ref(each), command, old)
+                cast("TransactionDispatcher", dispatcher).on_rollback(undo)
             if isinstance(command, SetZone):
                 self._clocks[each] = old._replace(zone=command.setting)
             elif isinstance(command, SetDateOrder):
                 self._clocks[each] = old._replace(path=replace(old.path, date_order=command.setting))
             else:
                 self._clocks[each] = old._replace(path=old.path.with_setting(command.setting))
+
+    def _restore(self, owner: ref[Dispatcher], command: SetClock, old: Clock) -> None:
+        """Undo a command, but keep the other settings, which another thread may have changed."""
+        if (dispatcher := owner()) is None:
+            return
+        new = self.of(dispatcher)
+        if isinstance(command, SetZone):
+            self._clocks[dispatcher] = new._replace(zone=old.zone)
+        elif isinstance(command, SetDateOrder):
+            self._clocks[dispatcher] = new._replace(path=replace(new.path, date_order=old.path.date_order))
+        else:
+            self._clocks[dispatcher] = new._replace(path=replace(new.path, items=old.path.items))
 
     def add_temporary(self, dispatcher: Dispatcher) -> None:
         """Give a session a temporary schema, unless it has one."""
@@ -140,4 +159,4 @@ class Clocks:
 
 def _owners(dispatcher: Dispatcher, is_local: bool) -> list[Dispatcher]:
     """Return the transaction, if there is one, and its session unless a change `is_local`."""
-    return [dispatcher] * dispatcher.is_transaction + [dispatcher.home] * (not is_local)
+    return [dispatcher] * dispatcher.is_transaction + [dispatcher.session] * (not is_local)

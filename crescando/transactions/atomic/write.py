@@ -166,7 +166,7 @@ class _WaitedError(Exception):
 
 def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[], None]) -> bool:
     """Call `send`, unless the session observes row locks and a table that a write involves has some."""
-    if not session.locking.is_default:
+    if not session.observes_locks:
         send()
         return True
     return LockTable.of(session).unless_locked(_involved_tables(session, request), send)
@@ -376,7 +376,8 @@ class AtomicWrite:
     @property
     def may_be_overtaken(self) -> bool:
         """Whether the later operations of its session need not wait for it."""
-        is_slow = self.is_large or self._has_met_fence
+        takes_locks = (transaction := self._transaction) is not None and transaction.mode.locks
+        is_slow = self.is_large or self._has_met_fence or takes_locks
         return getattr(self.pending, "is_blocking", False) and is_slow and not self._generation.has_keys
 
     def release_small(self) -> Request | Speculation | None:
@@ -405,7 +406,7 @@ class AtomicWrite:
         self._may_return_much = False
         if self._generation.is_needed or self.has_claims or self.is_withdrawn:
             return None
-        if self._dispatcher.locking.is_default:
+        if self._dispatcher.observes_locks:
             return None
         if self.is_plain:
             return None if self.commit else self._direct
@@ -571,6 +572,8 @@ class AtomicWrite:
                     raise ReadCancelledError(CANCELLED)
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except _RowsLockedError:
+                if not dispatcher.locking.is_default:
+                    self._keep_partial()
                 yield from self._meet_locks()
             except _WaitedError:
                 yield from self._follow_schema()
@@ -662,7 +665,7 @@ class AtomicWrite:
     def _waits_for_rows(self) -> bool:
         """Whether a transaction, which knows its rows, may pass a fence that stops the direct form."""
         is_reserved = any(each.fence and each.fence.reserved for each in self._fenced)
-        return is_reserved or self._dispatcher.locking.is_default
+        return is_reserved or self._dispatcher.observes_locks
 
     def _keep_partial(self) -> None:
         """Let a plain write reject single rows even if it runs as a transaction."""
@@ -684,7 +687,7 @@ class AtomicWrite:
             if not self._waits_for_rows:
                 raise ConflictError(reason)
         elif self._is_stopped or (self._direct is None and _is_fenced(self._writes) and not self._fenced):
-            if not self._dispatcher.locking.is_default:
+            if not self._dispatcher.observes_locks:
                 raise ConflictError(
                     next(filter(None, (unwritable(_schema(x), x.shape) for x in self._writes)))
                 )
@@ -701,7 +704,7 @@ class AtomicWrite:
         sent = Pending(sessions=self._dispatcher.sessions)
         with ExitStack() as locked, ExitStack() as prepared:
             yield from self._prepare(request, prepared)
-            takes_locks = self._claims_rows or (self.is_large and self._dispatcher.locking.is_default)
+            takes_locks = self._claims_rows or (self.is_large and self._dispatcher.observes_locks)
             # Its branch would keep other large writes of the table waiting too.
             if takes_locks and (yield from self._lock(locked, before_waiting=prepared.close)):
                 yield from self._prepare(request, prepared)
@@ -887,7 +890,8 @@ class AtomicWrite:
     def _in_transaction(self, *, commits: bool, rows_max: int | None = None) -> Steps[WriteOutcome]:
         from crescando.transactions.dispatcher import TransactionDispatcher
 
-        transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
+        mode = _MODE.with_locks if self._dispatcher.observes_locks else _MODE
+        transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, mode)
         self._transaction = transaction
         if not (self._has_conflicted or self._is_load):  # Otherwise other clients could starve it.
             transaction.weaken_locks()

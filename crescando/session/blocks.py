@@ -1,0 +1,181 @@
+"""Route a session's calls to the transaction block, from BEGIN to its end, that their caller has open.
+
+A block of a store or a named session belongs to the thread or task that has begun it; see `callers`. It has
+its own executors and its own `home`, because the session's queues may hold a write of another caller that
+waits for its locks. Two hand-overs keep the caller's own order:
+
+- BEGIN waits for what the session has queued, since that may include the caller's earlier writes.
+- If the caller continues before its COMMIT is complete, the session's queue waits for that.
+
+A subsession is one client. Its block follows the object, and uses the subsession's own executors.
+"""
+
+from __future__ import annotations
+
+import logging
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property, partial
+from itertools import count
+from typing import TYPE_CHECKING
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.subsessions import BlockHome
+from crescando.client.futures.promise import Promise
+from crescando.errors import ClosedError, StatementError
+from crescando.session.callers import Ownership, inherited_keys
+from crescando.session.executors import Executors
+from crescando.transactions.atomic.order import SessionOrder
+
+if TYPE_CHECKING:
+    from crescando.query.executor import Executor
+    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.transactions.mode import Mode
+
+logger = logging.getLogger(__name__)
+
+_KEYS = count(1)
+
+
+class _Block:
+    """A transaction block of one thread or task. It is kept until its commit or rollback is complete."""
+
+    def __init__(self, executors: Executors, transaction: TransactionDispatcher, owner: Ownership) -> None:
+        self.executors, self.core = executors, executors.require_core()
+        self.transaction, self.owner = transaction, owner
+        self.ended = Promise[None]()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether neither COMMIT nor ROLLBACK has been submitted."""
+        return self.core.transaction is not None
+
+
+class Blocks:
+    """The transaction blocks of one session. It is thread-safe.
+
+    Attributes
+    ----------
+    own : Executors
+        Those of the session itself, for the statements outside the block of a thread or task.
+    """
+
+    def __init__(self, session: Dispatcher) -> None:
+        self._session = session
+        self.own = Executors(session, self._begin)
+        self._blocks: dict[int, _Block] = {}
+
+    def executors(self, text: str = "") -> Executors:
+        """Return the executors for the caller's next statement, which is `text` if that is known."""
+        if not self._blocks:
+            return self.own
+        if (block := self._find()) is not None:
+            return block.executors
+        if self._is_inside_other() and not _is_begin(text):
+            raise _started_inside()
+        return self.own
+
+    def transaction(self) -> TransactionDispatcher | None:
+        """Return the caller's open transaction."""
+        core = block.core if self._blocks and (block := self._find()) else self.own.core
+        return None if core is None else core.transaction
+
+    def cores(self) -> list[Executor]:
+        """Return every executor that may have queued statements."""
+        cores = [each.core for each in self._blocks.copy().values()]
+        return cores if self.own.core is None else [*cores, self.own.core]
+
+    def roll_back(self) -> None:
+        """Roll back the blocks that are open, before the session closes."""
+        for core in self.cores():
+            if (transaction := core.transaction) is not None and transaction.on_end is not None:
+                transaction.rollback()
+
+    def _find(self) -> _Block | None:
+        """Return the caller's open block. The session's next statement follows those that it is ending."""
+        for key in inherited_keys():
+            if (block := self._blocks.get(key)) is not None and block.owner.is_current():
+                if block.is_open:
+                    return block
+                self.own.require_core().follow(block.ended)
+        return None
+
+    def _is_inside_other(self) -> bool:
+        """Return whether the caller was started by the owner of a block that is still open."""
+        return any(block.is_open for block in map(self._blocks.get, inherited_keys()) if block)
+
+    def _join(self) -> TransactionDispatcher | None:
+        """See `Dispatcher.find_block`."""
+        core = self.executors().core
+        if core is None or (transaction := core.transaction) is None:
+            return None
+        core.catch_up()
+        return transaction
+
+    @cached_property
+    def _home(self) -> Dispatcher:
+        home = BlockHome(self._session)
+        home.order = SessionOrder(home)
+        home.current_values = home.unordered.current_values = self._session.current_values
+        return home
+
+    def _begin(self, mode: Mode) -> None:
+        """Open a block for the caller."""
+        session, key, own = self._session, next(_KEYS), self.own.require_core()
+        session.find_block = self._join
+        if session.root is not session:
+            transaction = own.open(mode)
+        else:
+            executors = Executors(self._home)
+            transaction = (core := executors.require_core()).open(mode)
+            for each in own.queue_barrier():
+                core.follow(each)
+            owner = Ownership(key, partial(_abandon_later, weakref.ref(self), key))
+            self._blocks[key] = _Block(executors, transaction, owner)
+        transaction.on_end = partial(self._end, key)
+        if session.lock_use is not None:
+            session.lock_use.blocks.add(key)
+
+    def _end(self, key: int) -> None:
+        if self._session.lock_use is not None:
+            self._session.lock_use.blocks.discard(key)
+        if (block := self._blocks.get(key)) is not None:
+            block.owner.release()
+            block.ended.set_result(None)
+            self._blocks.pop(key, None)
+
+    def _abandon(self, key: int) -> None:
+        if (block := self._blocks.get(key)) is not None and block.is_open:
+            if block.transaction.has_written:
+                logger.warning(
+                    "a transaction was rolled back, because the thread or task that ran BEGIN has ended; "
+                    "run COMMIT in the same one, or use begin() or a subsession"
+                )
+            block.transaction.rollback()
+
+    def _hand_over(self, work: Callable[[], None]) -> None:
+        if not self._session.is_forked:
+            with suppress(ClosedError):
+                self._session.backend.call_later(0.0, work)
+
+
+def _abandon_later(reference: weakref.ref[Blocks], key: int) -> None:
+    """Roll back a block whose owner has ended. A finalizer may call this, so it takes no mutex."""
+    if (blocks := reference()) is not None:
+        blocks._hand_over(partial(blocks._abandon, key))
+
+
+def _is_begin(text: str) -> bool:
+    from crescando.query.postgres.executor import command_of
+
+    return getattr(command_of(text), "verb", "") == "begin"
+
+
+def _started_inside() -> StatementError:
+    """Joining would let a ROLLBACK undo the caller's write, and running outside would let it survive one."""
+    return StatementError(
+        "this task or thread was started between another one's BEGIN and COMMIT, and cannot take part in "
+        "that transaction; pass it the object of begin(), or use another session to work outside",
+        sqlstate="25000",
+    )
