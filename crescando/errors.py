@@ -823,10 +823,8 @@ class SnapshotExpiredError(OperationError):
     def __str__(self) -> str:
         if self.in_transaction:
             return f"the transaction's snapshot is not available: {self.reason}; retry the transaction"
-        return (
-            f"the pinned snapshot has expired: {self.reason}; "
-            "pin a new one, use a longer lease or renew it in time, and read all parts again"
-        )
+        hint = " without lease_s" if "its lease" in self.reason else ""
+        return f"the pinned snapshot has expired: {self.reason}; pin a new one{hint} and read all parts again"
 
 
 class NoQuorumError(OperationError):

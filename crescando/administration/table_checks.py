@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from crescando.administration.duplicates import duplicate_keys
 from crescando.administration.verification import TableDifference, Verification, verification_of
-from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin
+from crescando.client.bulk.pin import pin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline, result_steps, wait
 from crescando.client.table import Table
@@ -49,7 +49,7 @@ def _with_duplicates(
     result: Verification, dispatcher: Dispatcher, table: TableSchema, deadline: Deadline
 ) -> Verification:
     try:
-        with pin(dispatcher, [table.name], LEASE_S_DEFAULT, None) as pinned:
+        with pin(dispatcher, [table.name], None, None) as pinned:
             n_keys, key = duplicate_keys(pinned, table.name, deadline)
     except UnknownTableError:
         return result

@@ -41,7 +41,7 @@ class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotReques
         self._on_closed()
 
     def _leave(self, has_left: Future[None]) -> None:
-        self._release_statement_pins()
+        self._release_snapshots()
         self._configure(Leave(self.core.me), lambda _: resolve(has_left, None))
 
     def _has_work(self) -> bool:

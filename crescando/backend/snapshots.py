@@ -1,17 +1,21 @@
-"""Take, confirm and release pins.
+"""Take, confirm, keep and release pins.
 
 A session takes one snapshot for transactions at a time. The calls that arrive meanwhile share the next one,
 which therefore still follows everything that happened before each call. The pin of a statement that is read
 in pages is not shared, since storage keeps only the columns of that statement.
+
+A kept pin does not expire; see `roles.storage.bulk.pins`. A timer repeats the request to keep it, which ends
+with each connection and each identity of the client, and withdraws it once the pin's object is garbage.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import NamedTuple
+from weakref import ref
 
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise, then
@@ -20,6 +24,7 @@ from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import (
     HoldingRequest,
+    KeepPin,
     NarrowPin,
     PinCommand,
     PinFault,
@@ -31,6 +36,9 @@ from crescando.protocol.pins import (
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
 from crescando.types import LoadId, ProcessId
+
+KEEP_S = 5.0
+"""Interval at which the requests to keep pins are repeated; much shorter than their leases."""
 
 RETRY_S = 0.05
 """Pause before asking again for the holders of ranges that none has confirmed."""
@@ -57,9 +65,12 @@ class SnapshotRequests(OutOfBandRequests):
 
     _waiters: tuple[Waiter, ...] = ()
     """The calls that wait for their pins, oldest first. The loop's lock guards them."""
-    _is_pinning = _lacks_snapshots = False
-    _statement_pins: frozenset[PinReplicas] = frozenset()
-    """The open pins of streams, whose leases may be long."""
+    _is_pinning = _lacks_snapshots = _is_keeping = False
+
+    @cached_property
+    def _kept(self) -> dict[ref[PinReplicas], PinId]:
+        """The pins that this client keeps. Only the loop's thread uses it."""
+        return {}
 
     def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
         """Pin some tables, or all of them together with the other calls that wait."""
@@ -96,6 +107,15 @@ class SnapshotRequests(OutOfBandRequests):
         done: Future[PinReplicas | None] = Future()
         self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done, is_paged=True)
         return done
+
+    def keep_pin(self, pin: PinReplicas) -> None:
+        """Keep a pin that another client has taken."""
+
+        def keep() -> None:
+            self._keep(pin)
+            self._send_to_all(KeepPin(pin.id))
+
+        self._loop.call_threadsafe(keep)
 
     def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
         """Add a reference to a pin that serves only one stream."""
@@ -136,6 +156,8 @@ class SnapshotRequests(OutOfBandRequests):
         def on_stable(reply: Completion) -> None:
             if reply.error is None:
                 attempts[-1].on_stable()
+            elif attempts:  # The pin may be in the log nevertheless.
+                attempts[-1].abandon(reply.error)
             elif not done.done():
                 done.set_exception(reply.error)
 
@@ -150,8 +172,6 @@ class SnapshotRequests(OutOfBandRequests):
         pin = None if error else done.result()
         if pin is not None:
             pin.n_references = len(waiters)
-            if waiters[0].message.tables:
-                self._statement_pins |= {pin}
         elif error is None or isinstance(error, PluginRefusedError):
             self._lacks_snapshots, error = True, None
         self._is_pinning = False
@@ -162,25 +182,44 @@ class SnapshotRequests(OutOfBandRequests):
             else:
                 waiter.promise.set_result(pin)
 
-    def _release_statement_pins(self) -> None:
-        for pin in self._statement_pins:
-            self._dereference(pin)
+    def _keep(self, pin: PinReplicas) -> None:
+        self._kept[ref(pin)] = pin.id
+        if not self._is_keeping:
+            self._is_keeping = True
+            self._loop.scheduler.call_at(self._loop.scheduler.now_s() + KEEP_S, self._repeat_keeping)
+
+    def _repeat_keeping(self) -> None:
+        responding = self.responding_storages() if self._pump.is_running else []
+        for reference, pin in list(self._kept.items()):
+            if reference() is None:
+                del self._kept[reference]
+                self._send_to_all(KeepPin(pin, is_kept=False))
+            else:
+                self._send_to_all(KeepPin(pin), responding)
+        self._is_keeping = bool(self._kept) and not self._closed
+        if self._is_keeping:
+            self._loop.scheduler.call_at(self._loop.scheduler.now_s() + KEEP_S, self._repeat_keeping)
+
+    def _release_snapshots(self) -> None:
+        """Release the pins of transactions and statements. One with a ticket may outlast its session."""
+        for pin in [each() for each in self._kept]:
+            if pin is not None and pin.is_transactional and not pin.is_shared:
+                self._send_to_all(ReleasePin(pin.id))
 
     def _dereference(self, pin: PinReplicas, shape: bytes = b"") -> None:
         pin.n_references -= 1
         if shape:
             pin.streams.remove(shape)
-        command: PinCommand
         if pin.n_references <= 0:
-            command = ReleasePin(pin.id)
-            if pin in self._statement_pins:
-                self._statement_pins -= {pin}
-        elif pin.n_references == len(pin.streams):
-            command = NarrowPin(pin.id, tuple(pin.streams))
-        else:
-            return
+            self._kept.pop(ref(pin), None)
+            self._send_to_all(KeepPin(pin.id, is_kept=False) if pin.is_shared else ReleasePin(pin.id))
+        elif pin.n_references == len(pin.streams) and not pin.is_shared:
+            self._send_to_all(NarrowPin(pin.id, tuple(pin.streams)))
+
+    def _send_to_all(self, command: PinCommand, processes: Iterable[ProcessId] | None = None) -> None:
+        """Send a command, by default to all connected storage processes, and ignore the replies."""
         if self._pump.is_running:
-            for process in list(self.core.reachable):
+            for process in list(self.core.reachable if processes is None else processes):
                 self._send_to(process, partial(PinRequest, question=command), lambda _: None)
 
 
@@ -231,7 +270,10 @@ class _Confirmation:
 
     def _send(self, processes: Iterable[ProcessId]) -> None:
         pin = self._pin
-        request = partial(PinRequest, question=HoldingRequest(pin.id))
+        is_kept = pin.is_kept and pin.n_references > 0
+        if is_kept:
+            self._backend._keep(pin)
+        request = partial(PinRequest, question=KeepPin(pin.id) if is_kept else HoldingRequest(pin.id))
         for process in sorted(each for each in processes if each not in pin.holdings):
             pin.unconfirmed.add(process)
             self._backend._send_to(process, request, partial(self._on_reply, process))
@@ -242,9 +284,9 @@ class _Confirmation:
         if isinstance(answer, PinHeld) and (answer.holding.is_readable or self._is_paged):
             pin.add(process, answer.holding)
         elif isinstance(answer, PinFault) and answer.kind == "over" and not pin.is_transactional:
-            self._abandon(RefusedError(f"could not pin the tables: {answer.text}"))
+            self.abandon(RefusedError(f"could not pin the tables: {answer.text}"))
         elif isinstance(answer, PinHeld) or (isinstance(answer, PinFault) and answer.is_unsupported):
-            self._abandon(None)
+            self.abandon(None)
         elif isinstance(answer, PinFault) and answer.kind == "over":
             pin.lose(process, answer.text)
             self._is_refused = True
@@ -269,7 +311,7 @@ class _Confirmation:
             or self._backend.process != pin.id.client
             or self._agenda.now_s() >= self._deadline_s
         ):
-            self._abandon(pin.error())
+            self.abandon(pin.error())
         else:
             # The leader's reply names the storage processes that this client has yet to connect to.
             self._backend.core.query_config(self._backend._register(lambda _: None))
@@ -289,7 +331,8 @@ class _Confirmation:
         self._may_wait = False
         self._conclude()
 
-    def _abandon(self, error: Exception | None) -> None:
+    def abandon(self, error: Exception | None) -> None:
+        """Release the pin and end with an error or None, unless the caller already has the pin."""
         if not self._done.done():
             self._backend._dereference(self._pin)
             if error is None:

@@ -482,6 +482,7 @@ class _Loader:
         self._load = self._store.begin_load(
             schema.name, job=job, rule=self._rule, replace_where=self._replace_where, lease_s=LEASE_S
         )
+        self._load._keep()
         return self._store.stage(self._load.ticket, 0, 0)
 
     def _discard(self) -> None:

@@ -64,7 +64,7 @@ class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
     holders : tuple of ProcessId
         All processes that may hold the snapshot, including those that have not confirmed it.
     lease_s : float
-        How long the snapshot is retained without reads. Reading renews the lease.
+        How long the snapshot is retained without reads, unless a client keeps it. Reading renews the lease.
     """
 
     pin: PinId
@@ -184,6 +184,10 @@ class PinReplicas:
 
     Attributes
     ----------
+    is_kept : bool
+        Whether this client keeps the pin for as long as this object exists and has references.
+    is_shared : bool
+        Whether other clients may read a transaction's pin, so that this one must not release or narrow it.
     holdings : dict
         The processes that have confirmed the pin and are not known to have lost it.
     unconfirmed : set of ProcessId
@@ -200,6 +204,7 @@ class PinReplicas:
 
     def __init__(self, pin: PinId, lease_s: float, *, is_transactional: bool = False) -> None:
         self.id, self.lease_s, self.is_transactional = pin, lease_s, is_transactional
+        self.is_kept, self.is_shared = is_transactional, False
         self.position = -1
         self.tables: tuple[TableSchema, ...] = ()
         self.holdings: dict[ProcessId, PinHolding] = {}
@@ -232,6 +237,7 @@ class PinReplicas:
         """Reconstruct a transaction's pin from the result of `encode`."""
         pin_id, lease_s, holdings = _decoded(_REPLICAS, data, "an exported snapshot")
         pin = PinReplicas(pin_id, lease_s, is_transactional=True)
+        pin.is_shared = True
         for process, holding in holdings:
             pin.add(process, holding)
         return pin
@@ -295,6 +301,13 @@ class RenewPin(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
     lease_s: float
 
 
+class KeepPin(msgspec.Struct, frozen=True, array_like=True, tag="keep"):
+    """Suspends a pin's lease while the sender is connected, or withdraws that. The reply is `PinHeld`."""
+
+    pin: PinId
+    is_kept: bool = True
+
+
 class ReleasePin(msgspec.Struct, frozen=True, array_like=True, tag="release"):
     """Releases a pin."""
 
@@ -308,7 +321,7 @@ class NarrowPin(msgspec.Struct, frozen=True, array_like=True, tag="narrow"):
     shapes: tuple[bytes, ...]
 
 
-PinCommand = HoldingRequest | FetchPinned | RenewPin | ReleasePin | NarrowPin
+PinCommand = HoldingRequest | FetchPinned | RenewPin | KeepPin | ReleasePin | NarrowPin
 """The requests that a storage process accepts about a pinned snapshot."""
 
 

@@ -140,10 +140,11 @@ class StorageLimits:
     stage_s : float
         Time for which received chunk data is retained, whether ordered or not.
     pins : int
-        Maximum number of pinned snapshots, apart from those of transactions. Further pins are refused.
+        Maximum number of pinned snapshots, apart from those of transactions and idle ones. Further pins are
+        refused.
     pinned_bytes : int
         Memory held only by pinned snapshots above which those of transactions expire, oldest first, and
-        new pins are refused.
+        new pins are refused. By default, only the watermark of ``memory_bytes`` limits it.
     pinned_s : float
         Advanced. Time a cycle may spend on pinned reads when no other operations are waiting.
     copy_window_bytes : int
@@ -195,7 +196,7 @@ class StorageLimits:
     stage_kept_bytes: int = 64 << 20
     stage_s: float = 60.0
     pins: int = 1024
-    pinned_bytes: int = 4 << 30
+    pinned_bytes: int = UNLIMITED
     pinned_s: float = 0.02
     copy_window_bytes: int = 8 << 20
     copy_s: float = 0.005

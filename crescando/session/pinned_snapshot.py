@@ -20,7 +20,7 @@ _NAMING = ("database", "schema", "tombstone", "type")
 
 
 class Pinned(pin.Pinned):
-    """A leased snapshot of tables at one log position, returned by `Session.pin`.
+    """A snapshot of tables at one log position, returned by `Session.pin`.
 
     Leaving a ``with`` block closes it.
 
@@ -36,6 +36,7 @@ class Pinned(pin.Pinned):
     @classmethod
     def _of(cls, pinned: pin.Pinned) -> Pinned:
         made = cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
+        made._kept = pinned._kept
         made._entries = tuple(each for each in pinned._dispatcher.catalog().values() if each.kind in _NAMING)
         return made
 
@@ -79,7 +80,8 @@ class Pinned(pin.Pinned):
             raise PluginError(
                 "the store's engine or version cannot run queries on a pinned snapshot; use read_pinned"
             )
-        replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
-        for process, holding in self._holdings.items():
-            replicas.add(process, holding)
+        if (replicas := self._kept) is None:
+            replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
+            for process, holding in self._holdings.items():
+                replicas.add(process, holding)
         return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas), self._entries)

@@ -21,7 +21,7 @@ import msgspec
 
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
-from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
+from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.backend import Backend
@@ -820,7 +820,7 @@ class Session:
         ignore_nulls: bool = False,
         replace_where: Where = None,
         params: Params = (),
-        lease_s: float = 3600.0,
+        lease_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Load:
         """Begin an atomic bulk load: workers stage rows, and one commit publishes them all.
@@ -851,8 +851,9 @@ class Session:
             loaded row must match it. `write` may be ``"insert"`` or ``"overwrite"``, with the same effect.
         params : sequence or mapping
             Values for ``?`` or ``:name`` in `replace_where`.
-        lease_s : float
-            The load is aborted after this many seconds without staging activity; see `Load.renew`.
+        lease_s : float, optional
+            Abort the load after this many seconds without staging activity; see `Load.renew`. By default, it
+            stays open while this session has the `Load`, and then for an hour without activity.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 
@@ -895,19 +896,20 @@ class Session:
         ignore_nulls: bool = False,
         replace_where: Where = None,
         params: Params = (),
-        lease_s: float = 3600.0,
+        lease_s: float | None = None,
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
         from crescando.client.bulk.load import Load
         from crescando.client.bulk.repeats import initial_fingerprint, needs_fingerprint, report_skip
         from crescando.client.bulk.replace_where import bind_replace_where
-        from crescando.client.bulk.tickets import LoadTicket, make_begin
+        from crescando.client.bulk.tickets import LEASE_S_DEFAULT, LoadTicket, make_begin
 
         schema = self.table(table).schema
         if ignore_nulls and write != "upsert":
             raise StatementError(f"ignore_nulls applies only to write='upsert'; omit it for write={write!r}")
         if (bound := bind_replace_where(schema, replace_where, params, write, rule)) is not None:
             write = "insert"
+        seconds = LEASE_S_DEFAULT if lease_s is None else lease_s
         begin, names = make_begin(
             schema,
             job=job,
@@ -915,7 +917,7 @@ class Session:
             write=write,
             rule=rule,
             columns=columns,
-            lease_s=lease_s,
+            lease_s=seconds,
             replace_where=bound,
         )
         if needs_fingerprint(job, begin.epoch):
@@ -926,7 +928,7 @@ class Session:
             load, is_committed = found
             version, epoch = schema.version, begin.epoch
             ticket = LoadTicket(
-                load, schema.name, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
+                load, schema.name, schema.id, version, job, epoch, write, rule, names, seconds, is_committed
             )
             ticket = msgspec.structs.replace(
                 ticket,
@@ -937,7 +939,10 @@ class Session:
             )
             if is_committed:
                 report_skip(ticket)
-            return Load(self._dispatcher, ticket, schema)
+            opened = Load(self._dispatcher, ticket, schema)
+            if lease_s is None:
+                opened._keep()
+            return opened
 
         future = self._dispatcher.backend.begin_load(begin)
         return ControlHandle(
@@ -1010,18 +1015,19 @@ class Session:
         return ticket.schema if ticket.schema is not None and schema.id == ticket.table_id else schema
 
     # Pinned snapshots.
-    def pin(self, *tables: str, lease_s: float = LEASE_S_DEFAULT, timeout_s: float | None = None) -> Pinned:
+    def pin(self, *tables: str, lease_s: float | None = None, timeout_s: float | None = None) -> Pinned:
         """Pin a consistent snapshot of tables, which any session can then read in parts.
 
         The snapshot includes this session's earlier writes. Pinning copies nothing, but data overwritten
-        afterwards stays in memory until the snapshot is closed or its lease expires.
+        afterwards stays in memory until the snapshot is closed or expires.
 
         Parameters
         ----------
         *tables : str
             The table names.
-        lease_s : float
-            Seconds until an unused snapshot expires; at most one day. Reading renews the lease.
+        lease_s : float, optional
+            Let the snapshot expire after this many seconds without a read; at most one day. By default, it
+            lasts while this session has the `Pinned`, and then for ten minutes without a read.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from crescando.common.threads import Mutex
 from crescando.errors import ClosedError, CrescandoError, StatementError
-from crescando.spark.files import shipped_certificate
+from crescando.spark.files import is_worker, shipped_certificate
 
 if TYPE_CHECKING:
     from crescando.cluster.remote import RemoteCluster
@@ -179,7 +179,7 @@ def open_connection(target: ConnectionInfo) -> Store[RemoteCluster] | None:
 @cache
 def _freeze_modules() -> None:
     """Hide the modules from the garbage collection that a Spark worker runs between any two tasks."""
-    if "PYTHON_WORKER_FACTORY_SECRET" in os.environ:
+    if is_worker():
         gc.freeze()
 
 

@@ -33,6 +33,17 @@ def _roots() -> tuple[Path, ...]:
     return (root, root.parent) if is_isolated or root.parent.name.startswith("userFiles-") else (root,)
 
 
+def state_directory() -> Path | None:
+    """Return the directory of the shared state, which may not exist yet; None outside Spark."""
+    roots = _roots()
+    return roots[-1] / _STATE if roots else None
+
+
+def is_worker() -> bool:
+    """Return whether Spark has started this process, to plan a query or to run tasks."""
+    return "PYTHON_WORKER_FACTORY_SECRET" in os.environ
+
+
 def shipped_name(path: str) -> str | None:
     """Return the name under which Spark may have shipped a path: a relative one, or ``SparkFiles.get``'s."""
     given = Path(path)

@@ -24,7 +24,6 @@ from crescando.spark.connections import ConnectionInfo
 from crescando.spark.options import (
     CLIENT,
     LOAD_LEASE_S,
-    READ_LEASE_S,
     read_options,
     write_options,
 )
@@ -232,7 +231,7 @@ def extract(
     client: str = CLIENT,
     n_parts: int | None = None,
     rerun: bool = False,
-    lease_s: float = READ_LEASE_S,
+    lease_s: float | None = None,
     timeout_s: float | None = None,
 ) -> DataFrame:
     """Return a snapshot of a table as a DataFrame.
@@ -255,9 +254,9 @@ def extract(
         Defaults to Spark's default parallelism; under Spark Connect, it depends on the table's size.
     rerun : bool
         Run a view in each action, even if ties or random values might change its rows.
-    lease_s : float
-        The snapshot expires after this many seconds without a read. Using the DataFrame
-        after that is an error, so save or cache it first.
+    lease_s : float, optional
+        Let the snapshot expire after this many seconds without a read. By default, it lasts as long as the
+        application.
     timeout_s : float, optional
         The timeout for each step, in seconds.
 
@@ -281,6 +280,7 @@ def extract(
         if isinstance(where, str):
             where = resolve_predicate(where, snapshot.schema, session_of(spark)).sql
         partitions = source_of(snapshot, where).partitions(selection, n_parts or _parallelism(spark))
+    snapshot.keep([options])
     indices = spark.range(0, len(partitions), 1, len(partitions))
     return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)
 

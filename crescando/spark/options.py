@@ -27,7 +27,6 @@ Rule = Literal["fail", "keep", "replace"]
 Keep = Literal["latest", "all"]
 
 LOAD_LEASE_S = 3600.0
-READ_LEASE_S = 600.0
 RETAIN_S = 600.0
 
 CLIENT = "app"
@@ -51,8 +50,8 @@ class ReadOptions:
         A predicate that the store evaluates.
     columns : tuple of str or None
         None selects all columns, or those of a user-specified schema.
-    lease_s : float
-        How long the snapshot is retained after a task last read from it.
+    lease_s : float or None
+        How long the snapshot is retained after a task last read from it; None for the life of its frame.
     timeout_s : float or None
         The timeout for each step.
     query : str or None
@@ -65,7 +64,7 @@ class ReadOptions:
     table: str
     where: str | None = None
     columns: tuple[str, ...] | None = None
-    lease_s: float = READ_LEASE_S
+    lease_s: float | None = None
     timeout_s: float | None = None
     query: str | None = None
     rerun: bool = False

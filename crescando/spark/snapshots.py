@@ -6,7 +6,7 @@ A pin is a log entry (RB13 §5.4), so they see the rows at its log position rega
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -14,6 +14,7 @@ import msgspec
 
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import keep_alive
+from crescando.client.bulk.pin import LEASE_S_DEFAULT
 from crescando.errors import CrescandoError, SnapshotExpiredError, SpecError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.binder.template import Prepared
@@ -22,6 +23,7 @@ from crescando.expressions.expression import Expr, col
 from crescando.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleasePin
 from crescando.schema import TableSchema
 from crescando.session.pinned_snapshot import Pinned
+from crescando.spark import keeper
 from crescando.spark.connections import ConnectionInfo, connected, open_connection
 from crescando.spark.files import forget, once, recall
 from crescando.spark.options import ReadOptions
@@ -111,6 +113,11 @@ class Snapshot(msgspec.Struct, frozen=True):
             self.release()
             raise
 
+    def keep(self, reads: Iterable[ReadOptions]) -> None:
+        """Keep the pin while the application runs, unless all of its reads have an explicit lease."""
+        if any(each.lease_s is None for each in reads):
+            keeper.keep(self.target, self.ticket)
+
     def renew(self) -> None:
         """Renew the lease if that is due. The next read reports a failure."""
         with suppress(CrescandoError), connected(self.target, self.timeout_s) as store:
@@ -139,7 +146,7 @@ def explained_expiry() -> Iterator[None]:
     except SnapshotExpiredError as error:
         raise SnapshotExpiredError(
             f"{error.reason} (a DataFrame keeps its snapshot: call load() or extract() again for a "
-            "new one, or REFRESH TABLE for its temporary view; the option lease_s sets the lease)"
+            "new one, or REFRESH TABLE for its temporary view)"
         ) from None
 
 
@@ -179,7 +186,8 @@ def take_snapshots(reads: Sequence[ReadOptions], parallelism: int | None) -> lis
             raise SpecError("option query reads no table; run it with spark.sql instead")
         names = [each.table for each in reads if each.query is None]
         names += [source.table for each in queries.values() for source in each.view_sources]
-        pinned = store.pin(*names, lease_s=max(each.lease_s for each in reads), timeout_s=timeout_s)
+        lease_s = max(each.lease_s or LEASE_S_DEFAULT for each in reads)
+        pinned = store.pin(*names, lease_s=lease_s, timeout_s=timeout_s)
         schemas = {x: _as_read(store, x, queries.get(x) or pinned.ticket.schema(x.table)) for x in reads}
     time_s = time.time()
     return [
@@ -232,6 +240,7 @@ def _checked_snapshots(
             if written := frame.options.where:
                 where = resolve_predicate(written, snapshot.schema, session and session.in_zone(frame.zone))
         checked.append(msgspec.structs.replace(snapshot, frames=ids, where=where))
+    checked[0].keep(each.options for each in frames)
     return checked
 
 
@@ -250,4 +259,5 @@ def release_frame(frame_id: str) -> None:
         if any(recall(f"frame-{each}") for each in snapshot.frames):
             return
         if snapshot.parallelism is not None:  # Otherwise it may have readers that the rule does not know.
+            keeper.discard(snapshot.ticket.pin)
             snapshot.release()

@@ -11,7 +11,6 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando.client.bulk import snapshot as snapshots
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.futures.waiting import wait
@@ -167,18 +166,14 @@ def _resumed(steps: Any) -> Any:
     return (yield from steps)
 
 
-def test_reading_renews_the_lease_on_every_holder(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshots, "LEASE_S", 0.8)
+def test_reading_renews_the_lease_on_every_holder() -> None:
     with crescando.open(storages=2, replication=1) as store:
         fill(store)
-        idle, read = sql_of(store, take(store)), sql_of(store, take(store))
-        end_s = time.monotonic() + 1.0
-        while time.monotonic() < end_s:
-            read(QUERIES[0])
-            time.sleep(0.02)
-        assert answers(read) == answers(store.sql)
-        with pytest.raises(SnapshotExpiredError, match=r"lease of 0\.8 s expired"):
-            idle(QUERIES[0])
+        read = store.pin("t", lease_s=600)
+        states = [each.core.pins._pins[read.ticket.pin] for each in hosted(store)]
+        ends_s = [each.until_s for each in states]
+        read.sql(QUERIES[0])
+        eventually(lambda: all(each.until_s > end_s for each, end_s in zip(states, ends_s, strict=True)))
 
 
 @pytest.mark.parametrize("engine", ["scan", "kv"])

@@ -17,6 +17,7 @@ ADDITIONS = [
     Addition("catalog.SourceObjects.unset_settings", 12, _FOLLOWED),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),
     Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
+    Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),
     Addition("routing.Votes.run", 12, _SPECULATIVE),
     Addition("protocol.Revoke", 12, "The command reports the host of an older node instead of sending it."),
     Addition("query:dict[str,Any]", 12, "It reads the options of a partitioner in SQL, and is never sent."),

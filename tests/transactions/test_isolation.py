@@ -158,15 +158,13 @@ def test_without_snapshots_reads_are_validated(store, monkeypatch):
         tx.commit()
 
 
-def test_an_expired_snapshot_is_retried(store, monkeypatch):
-    monkeypatch.setattr(snapshot, "LEASE_S", 0.2)
+def test_a_lost_snapshot_is_retried(store):
     calls = []
 
     async def report(tx):
         calls.append(await tx.sql_nowait(TOTAL))
         if len(calls) == 1:
-            await asyncio.sleep(0.5)
-            monkeypatch.undo()
+            snapshot.release_pin(store._dispatcher, tx._dispatcher.snapshot.replicas)
         return (await tx.sql_nowait(TOTAL)).rows()
 
     assert asyncio.run(store.run_transaction_async(report, read_only=True)) == [(100,)]

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
+from crescando.client.bulk.pin import Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import (
     Locked,
@@ -236,7 +236,7 @@ class SchemaChange:
 
     def pin(self, names: Iterable[str]) -> Pinned:
         """Pin locked tables, in order to read them in pages."""
-        return pin(self.dispatcher, tuple(names), LEASE_S_DEFAULT, self.left_s)
+        return pin(self.dispatcher, tuple(names), None, self.left_s)
 
     def pages(
         self,

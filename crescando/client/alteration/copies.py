@@ -128,7 +128,9 @@ def begin_insertion(
     ticket = LoadTicket(
         load, table.name, table.id, table.version, job, begin.epoch, write, rule, names, lease_s
     )
-    return Load(dispatcher, ticket, table), StagedPart(dispatcher, ticket, table, 0, 0)
+    opened = Load(dispatcher, ticket, table)
+    opened._keep()
+    return opened, StagedPart(dispatcher, ticket, table, 0, 0)
 
 
 def fill(

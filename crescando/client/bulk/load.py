@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
 from typing import Literal, Self, TypeVar, get_args
+from weakref import ref
 
 import msgspec
 
@@ -44,7 +45,7 @@ from crescando.client.bulk.staged_rows import StagedShares
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt, plan_of
 from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import may_have_applied
-from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE, Dispatcher
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, await_change, lock_steps, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
@@ -84,6 +85,9 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 T = TypeVar("T")
+
+CHECK_S = 5.0
+"""Interval at which a load that its session keeps checks whether a renewal is due."""
 
 RETRY_S = 0.1
 """The pause before a validation is repeated whose replica has failed."""
@@ -158,7 +162,7 @@ class Load:
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
-        self._is_ended = False
+        self._is_ended = self._is_left = False
         self._fingerprint: Fingerprint | None = None
         """That of the latest call to `commit`."""
 
@@ -315,7 +319,7 @@ class Load:
             raise error
 
     def renew(self, timeout_s: float | None = None) -> None:
-        """Restart the lease. Workers do this automatically while they stage rows.
+        """Restart the lease. Only a load with an explicit `lease_s`, or a resumed one, needs this.
 
         Raises
         ------
@@ -346,6 +350,7 @@ class Load:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._is_left = True
         if self._outcome is None and not self._is_ended:
             try:
                 self.abort()
@@ -527,6 +532,11 @@ class Load:
             staged_at=max(commit.staged_at, staged_at),
             counts=tuple(completion.counts) if plan.is_resolved else None,
         )
+
+    def _keep(self) -> None:
+        """Renew the lease until the load ends, its ``with`` block is left, or this object is garbage."""
+        interval_s = min(CHECK_S, self.ticket.lease_s / RENEWALS_PER_LEASE)
+        self._dispatcher.backend.call_later(interval_s, partial(_on_timer, ref(self)))
 
     def _keep_alive(self) -> None:
         ticket, dispatcher = self.ticket, self._dispatcher
@@ -726,3 +736,13 @@ def _conflict_error(plan: LoadPlan, sealed: WriteOutcome, n_conflicts: int) -> L
     smallest: list[Rejection] = [each.rejection for each in sealed.counts if each.rejection is not None]
     keys = [key_of(schema, each) for each in sorted(smallest, key=rank_of)]
     return error(schema.name, n_conflicts, tuple({repr(x): x for x in keys}.values()))
+
+
+def _on_timer(reference: ref[Load]) -> None:
+    load = reference()
+    if load is None or load.ticket.is_committed or load._outcome is not None:
+        return
+    if not (load._is_ended or load._is_left):
+        with suppress(ClosedError):
+            load._keep_alive()
+            load._keep()

@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
-from crescando.client.bulk.part_reader import keep_alive, response_of
-from crescando.client.bulk.pin import LEASE_S_DEFAULT, bind_read
+from crescando.client.bulk.part_reader import response_of
+from crescando.client.bulk.pin import bind_read
 from crescando.client.bulk.replace_steps import within
 from crescando.client.bulk.replace_where import ReplaceWhere
-from crescando.client.bulk.snapshot import release_pin
+from crescando.client.bulk.snapshot import LEASE_S, release_pin
 from crescando.client.bulk.snapshot_pages import parts_of
 from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
@@ -68,7 +68,7 @@ class PagedPin:
 
 def pin_for_pages(dispatcher: Dispatcher, table: int, load: LoadId | None = None) -> Steps[PagedPin | None]:
     """Pin a table, or the rows that a load has staged for it. Return None if an engine has no pins."""
-    taken = dispatcher.backend.pin_for_pages(table, load, LEASE_S_DEFAULT)
+    taken = dispatcher.backend.pin_for_pages(table, load, LEASE_S)
     yield taken
     try:
         replicas = taken.result()
@@ -112,7 +112,6 @@ class Pages:
 
     def _reply(self, fetched: Future[PinResponse]) -> Steps[PinnedRows]:
         backend, owner = self._dispatcher.backend, self._parts[0].owners[0]
-        keep_alive(self._dispatcher, self._ticket)
         while not fetched.done():
             woken = Future[None]()
             fetched.add_done_callback(partial(_wake, woken))

@@ -21,7 +21,7 @@ from crescando.client.bulk.part_reader import (
     is_done_within,
     response_of,
 )
-from crescando.client.bulk.snapshot import release_when_taken
+from crescando.client.bulk.snapshot import release_pin, release_when_taken
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.partitioners import require_partitioner
@@ -51,6 +51,7 @@ from crescando.protocol.pins import (
     PinHolding,
     PinnedPart,
     PinnedRange,
+    PinReplicas,
     PinResponse,
     PinTicket,
     ReleasePin,
@@ -70,6 +71,7 @@ RENEWAL_WAIT_S = 10.0
 """How long a renewal waits for a replica."""
 
 LEASE_S_DEFAULT = 600.0
+"""How long the holders of a ticket can leave a pin unread once its session no longer keeps it."""
 
 CLOSE_TIMEOUT_S = 1.0
 """How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
@@ -81,6 +83,9 @@ TABLE_DROPPED = "table was dropped"
 @former_arguments(desk="dispatcher")
 class Pinned:
     """A pin's ticket, parts and lease. The public `crescando.Pinned` adds queries."""
+
+    _kept: PinReplicas | None = None
+    """The session keeps the pin while this exists."""
 
     def __init__(
         self,
@@ -155,7 +160,7 @@ class Pinned:
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
         """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
 
-        Reading renews the lease automatically.
+        Reading renews the lease automatically. Only a pin with an explicit `lease_s` needs this.
 
         Raises
         ------
@@ -176,6 +181,8 @@ class Pinned:
         """Release the snapshot. Closing again has no effect."""
         if not self._is_closed and not self._dispatcher.is_forked:
             self._is_closed = True
+            if self._kept is not None:
+                release_pin(self._dispatcher, self._kept)
             release = ReleasePin(self.ticket.pin)
             _broadcast(self._dispatcher, self.ticket.holders, release, timeout_s, CLOSE_TIMEOUT_S)
 
@@ -205,10 +212,12 @@ def checked_lease(lease_s: float) -> float:
     return float(lease_s)
 
 
-def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s: float | None) -> Pinned:
+def pin(
+    dispatcher: Dispatcher, tables: Sequence[str], lease_s: float | None, timeout_s: float | None
+) -> Pinned:
     """Pin tables at one position; see `Session.pin`."""
     dispatcher.check_entry()
-    lease_s = checked_lease(lease_s)
+    lease_s = None if lease_s is None else checked_lease(lease_s)
     deadline = _Deadline(dispatcher, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
@@ -233,21 +242,24 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
 def pin_all(dispatcher: Dispatcher) -> Pinned:
     """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
     dispatcher.check_entry()
-    return _pin(dispatcher, (), LEASE_S_DEFAULT, _Deadline(dispatcher, None, "the request to pin all tables"))
+    return _pin(dispatcher, (), None, _Deadline(dispatcher, None, "the request to pin all tables"))
 
 
-def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
+def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float | None, deadline: _Deadline) -> Pinned:
     """Pin tables by id; without ids, all of them."""
     while True:
         with suppress(SnapshotExpiredError):  # Nothing has been read yet, so a later state will do.
             return _try_to_pin(dispatcher, ids, lease_s, deadline)
 
 
-def _try_to_pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
+def _try_to_pin(
+    dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float | None, deadline: _Deadline
+) -> Pinned:
     backend = dispatcher.backend
-    taken = backend.pin(ids, lease_s)
+    taken = backend.pin(ids, lease_s or LEASE_S_DEFAULT)
     try:
         replicas, members = deadline.wait(taken), deadline.wait(backend.holders())
+        replicas.is_kept = lease_s is None
         if not is_done_within(confirmed := backend.confirm_pin(replicas), deadline.left_s()):
             missing = ", ".join(str(each) for each in members if each not in replicas.holdings)
             raise DeadlineError(
@@ -262,11 +274,13 @@ def _try_to_pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, de
             private = {each.id: each for each in backend.catalog().values()}
             schemas = tuple(private.get(each.id, each) for each in schemas)
         possible_holders = tuple(sorted({*members, *holdings}))
-        ticket = PinTicket(replicas.id, _position_of(holdings), schemas, possible_holders, lease_s)
+        ticket = PinTicket(replicas.id, _position_of(holdings), schemas, possible_holders, replicas.lease_s)
         # A merge takes time for each table, so those with the same holders share one.
         holders = {x.id: tuple(y for y in holdings if x.id not in holdings[y].absent) for x in schemas}
         ranges = {x: _merge_holdings({y: holdings[y] for y in x}) for x in dict.fromkeys(holders.values())}
-        return Pinned(dispatcher, ticket, {table: ranges[x] for table, x in holders.items()}, holdings)
+        pinned = Pinned(dispatcher, ticket, {table: ranges[x] for table, x in holders.items()}, holdings)
+        pinned._kept = replicas if replicas.is_kept else None
+        return pinned
     except BaseException:
         release_when_taken(dispatcher, taken)
         raise

@@ -1,7 +1,7 @@
 """Ordinary reads of a pin: the snapshots of transactions, and the queries of a `Pinned`.
 
-Nothing here blocks or reads a clock. The client core routes the reads and renews the lease
-(`roles.client.reads.pinned`).
+Nothing here blocks or reads a clock. The client core routes the reads (`roles.client.reads.pinned`), and the
+backend keeps the pin until it is released (`backend.snapshots`).
 """
 
 from __future__ import annotations
@@ -23,10 +23,7 @@ from crescando.schema import TableSchema
 from crescando.types import Position
 
 LEASE_S = 60.0
-"""How long a snapshot lasts without being read."""
-
-LOCAL_LEASE_S = 3_600.0
-"""That of a stream whose rows are in this process. It cannot renew it while a debugger suspends both."""
+"""How long a snapshot lasts while its client is suspended or disconnected."""
 
 READ_ONLY = "a pinned snapshot is read-only; change tables through the store instead"
 
@@ -70,19 +67,19 @@ class Snapshot:
     def lend(self) -> bytes | None:
         """Return the argument of `borrowed` for another client, or None if it has been released.
 
-        The borrower may outlast this snapshot, so the pin is never released. It ends with its lease.
+        The borrower may outlast this snapshot, so the pin is never released. It ends a lease after both.
         """
         if not self._reference:
             return None
-        self._shares.append(None)
+        self._pin.is_shared = True
         return self._pin.encode()
 
     @staticmethod
     def borrowed(dispatcher: Dispatcher, lent: bytes) -> Snapshot:
-        """Return the state that another client has lent. Releasing it leaves the pin alone."""
-        snapshot = Snapshot(dispatcher, PinReplicas.decode(lent))
-        snapshot._shares = [None]
-        return snapshot
+        """Return the state that another client has lent."""
+        pin = PinReplicas.decode(lent)
+        dispatcher.backend.keep_pin(pin)
+        return Snapshot(dispatcher, pin)
 
     def restrict(self, shape: bytes) -> None:
         """Declare that it will serve only the pages of one read, given its encoded shape."""
@@ -147,8 +144,7 @@ def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps
         If there is no room for it, or some key range has no replica that confirms it.
     """
     dispatcher.home.check_usable()
-    lease_s = LOCAL_LEASE_S if tables and dispatcher.has_replica else LEASE_S
-    taken = dispatcher.backend.take_snapshot(lease_s, tuple(sorted({*tables})))
+    taken = dispatcher.backend.take_snapshot(LEASE_S, tuple(sorted({*tables})))
     try:
         yield taken
     except BaseException:

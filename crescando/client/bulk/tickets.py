@@ -24,6 +24,7 @@ from crescando.types import AT_COMMIT, LoadId
 LoadWriteName = Literal["insert", "upsert", "update", "delete", "overwrite"]
 LoadRuleName = Literal["fail", "keep", "replace"]
 
+LEASE_S_DEFAULT = 3600.0
 LEASE_S_MAX = 30 * 24 * 3600.0
 JOB_CHARACTERS_MAX = 200
 ATTEMPT_NUMBER_MAX = (1 << 31) - 1

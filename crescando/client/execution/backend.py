@@ -434,6 +434,10 @@ class Backend(Protocol):
         """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
         ...
 
+    def keep_pin(self, pin: PinReplicas) -> None:
+        """Keep a pin that another client has taken, until it is released here."""
+        ...
+
     def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
         """Add a reference to a pin, for the pages of one read. Once only such remain, storage narrows it."""
         ...

@@ -92,12 +92,7 @@ class InsertLoad:
             raise run.expired() from None
         with load, part:
             locks.watch(part)
-
-            def while_reading() -> None:
-                run.check_query()
-                part._keep_alive()  # A selective query can take longer than the lease to find a page.
-
-            n_rows, guard = 0, ClientGuard(while_reading)
+            n_rows, guard = 0, ClientGuard(run.check_query)
             try:
                 while (rows := guard.run(next, self.batches, None)) is not None:
                     run.check()

@@ -22,6 +22,7 @@ from crescando.engine.statement.row_keys import identifying_key
 from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import Expr, with_columns
 from crescando.expressions.functions import all_of
+from crescando.memory.guard import ClientGuard
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
@@ -64,7 +65,7 @@ class Proposed:
         """Assign identity values to some rows, and store them."""
         change, table = self._change, self._table
         load, pending = LoadPlan(table, "insert", "fail", names), iter(batches)
-        guard = change.guard(self._area)
+        guard = ClientGuard(change.check_progress)
         while (batch := guard.run(next, pending, None)) is not None:
             batch = TypedRows(batch.n_rows, batch.definitions, batch.columns)
             self.supplied = supplied_by(load, batch, self.supplied)

@@ -352,7 +352,7 @@ class Storage:
         else:
             self.reporter.on_disconnected(peer)
             self._leased_reads.on_disconnected(peer)
-            self.pins.on_disconnected(peer)
+            self.pins.on_disconnected(peer, now_s)
             self.preparations.on_disconnected(peer, self.multicast.delivered)
             self._retirement.on_disconnected(peer)
             self.multicast.on_disconnected(peer, now_s)
@@ -876,6 +876,8 @@ class Storage:
             self.waiting.put(own, at, len(message.payload), is_attached=True)
         self.certifier.locks.set_ranges(self.config.wanted(self.me), at)
         self.transfers.on_config(self.config, at, self._now_s)
+        if previous is not None:
+            self.pins.on_members_changed(previous, self.config, message.sender, self._now_s)
         self.pins.on_config(message, self.config, at, self._now_s)
 
     def _change_tables(self, tables: Sequence[TableSchema], at: int, *, is_joining: bool) -> None:

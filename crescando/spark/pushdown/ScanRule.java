@@ -28,7 +28,6 @@ public class ScanRule extends Rule {
     private Frames frames;
     private Writes writes;
     private boolean sharesOptions;
-    private volatile boolean hasViews;
 
     /** Adds this rule and its companions to a session. Its clones inherit them. */
     public void install(SparkSession session, BiFunction python, Function varyingInputs, boolean sharesOptions) {
@@ -52,19 +51,7 @@ public class ScanRule extends Rule {
         TreeNode plan = rewritten(node);
         if (plan == node) return node;
         plan.setTagValue(REWRITTEN, Boolean.TRUE);
-        keepViews();
         return plan;
-    }
-
-    /** A view of a catalog table does not expire, as the table itself does not. */
-    private void keepViews() {
-        List ids = new ArrayList();
-        for (Object each : ViewTable.all()) {
-            ViewTable view = (ViewTable) each;
-            if (view.frame.identifier().isDefined()) ids.add(Frames.describe(view.frame).get("id"));
-        }
-        if (hasViews || !ids.isEmpty()) planner.call("keep_views", Collections.singletonMap("frames", ids));
-        hasViews = !ids.isEmpty();
     }
 
     private TreeNode rewritten(TreeNode node) {

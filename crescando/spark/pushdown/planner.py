@@ -9,6 +9,7 @@ the meaning that the session's settings require.
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import pickle
 from collections.abc import Iterable, Iterator
@@ -43,7 +44,6 @@ from crescando.spark.pushdown.requests import (
     CheckShared,
     Insert,
     IsWritten,
-    KeepViews,
     Offer,
     Pin,
     Relation,
@@ -53,7 +53,6 @@ from crescando.spark.pushdown.requests import (
     parse_schema,
 )
 from crescando.spark.pushdown.translation import Translator, UntranslatableError, shared_type
-from crescando.spark.pushdown.view_leases import ViewLeases
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Frame, frame_snapshot, pin_frames, release_frame
 from crescando.spark.sources import source_of
@@ -73,7 +72,6 @@ MEASURED_BYTES = 256 << 20
 
 
 _REQUESTS: msgspec.json.Decoder[AnyRequest] = msgspec.json.Decoder(AnyRequest)
-_VIEW_LEASES = ViewLeases()
 
 
 class PlannedScan(msgspec.Struct, frozen=True):
@@ -113,9 +111,6 @@ def _result_of(request: AnyRequest, context: Any) -> object:
             frames = [_frame_of(each) for each in request.relations]
             pin_frames(frames, request.parallelism, ClassicSession(context.session))
             return [each.id for each in frames]
-        case KeepViews():
-            _VIEW_LEASES.keep(request.frames)
-            return None
         case CheckShared(relation=relation):
             check_shared(relation.struct_type(), relation.options)
             return None
@@ -159,9 +154,9 @@ def _frame_of(relation: Relation) -> Frame:
         return frame._replace(id=relation.id or frame.id, zone=relation.zone)
     if names_source(given):
         given = local_defaults() | given
-    return Frame(
-        relation.id, batch_options(scan_options(schema, given, is_shared=False)), schema, relation.zone
-    )
+    options = batch_options(scan_options(schema, given, is_shared=False))
+    # A catalog table does not expire, and so neither does a temporary view of it.
+    return Frame(relation.id, dataclasses.replace(options, lease_s=None), schema, relation.zone)
 
 
 class _Scan:

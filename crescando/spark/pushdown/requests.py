@@ -50,12 +50,6 @@ class Pin(Request, frozen=True, tag="pin"):
     relations: tuple[Relation, ...]
 
 
-class KeepViews(Request, frozen=True, tag="keep_views"):
-    """Lists the ids of the catalog tables' frames that temporary views have."""
-
-    frames: tuple[str, ...]
-
-
 class CheckShared(Request, frozen=True, tag="check_shared"):
     """Validates options that Spark ignores, or applies to other scans too."""
 
@@ -125,6 +119,4 @@ class Offer(Request, frozen=True, tag="offer"):
     limit: int | None = None
 
 
-AnyRequest = (
-    Pin | KeepViews | CheckShared | Insert | ReplaceTable | ResolveWrite | ResolveStream | IsWritten | Offer
-)
+AnyRequest = Pin | CheckShared | Insert | ReplaceTable | ResolveWrite | ResolveStream | IsWritten | Offer

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from copy import deepcopy
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
@@ -48,7 +48,6 @@ from crescando.errors import (
     RefusedError,
     TableChangedError,
 )
-from crescando.memory.guard import ClientGuard
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
@@ -165,18 +164,13 @@ class LargeChange(SchemaChange):
     @contextmanager
     def waiting(self) -> Iterator[None]:
         """Let a cancellation or the deadline end the waits for locks in a ``with`` block."""
-        with ddl_waits(DdlWaits(lambda: self.check() if self.left_s else None)), outside_pool():
+        with ddl_waits(DdlWaits(self.check_progress)), outside_pool():
             yield
 
-    def guard(self, area: StagingArea) -> ClientGuard:
-        """Return the guard of a query whose rows will be staged in an area."""
-        return ClientGuard(partial(self.keep_alive, area))
-
-    def keep_alive(self, area: StagingArea) -> None:
+    def check_progress(self) -> None:
         """Raise if the statement has been cancelled or is overdue. Call this while waiting for a page."""
-        self.check()
         if self.left_s:
-            area.keep_alive()
+            self.check()
 
     def require_support(self, tables: Collection[TableSchema]) -> None:
         """Raise `UnmergeableError` unless storage can merge rows into some tables."""
@@ -200,7 +194,7 @@ class Merge:
         """Those on rows that the statement locks without changing them."""
         self.selected_keys: KeyTest | None = None
         """Limits the rows of the target on which the statement depends."""
-        self.check = partial(change.keep_alive, area)
+        self.check = change.check_progress
 
     @cached_property
     def _pinned(self) -> Pinned:

@@ -53,11 +53,6 @@ class StagingTable:
             raise
         self.n_rows += n_rows
 
-    def keep_alive(self) -> None:
-        """Renew the lease of its load if that is due."""
-        if self._load is not None:
-            self._load[1]._keep_alive()
-
     def publish(self) -> None:
         """Make the rows written so far visible."""
         if self._load is not None:
@@ -105,11 +100,6 @@ class StagingArea:
         catalog = change.result(change.backend.stage(self._owner, tables=[schema]))
         self._tables.append(StagingTable(change, catalog.table(name)))
         return self._tables[-1]
-
-    def keep_alive(self) -> None:
-        """See `StagingTable.keep_alive`. A selective query can take longer than a lease to find a page."""
-        for each in self._tables:
-            each.keep_alive()
 
     def close(self) -> None:
         """Drop the tables, which also ends their loads."""

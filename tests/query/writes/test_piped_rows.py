@@ -7,7 +7,6 @@ import crescando
 from crescando import errors
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.futures.waiting import Deadline
-from crescando.engine import guard
 from crescando.query.writes import insert
 from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.query_rows import QueryRows
@@ -166,19 +165,6 @@ def test_a_stream_that_ends_badly_leaves_nothing(store, pipe, monkeypatch, creat
     assert (caught.value.applied, open_loads(store)) == ("no", [])
     assert N_ROWS // 2 <= pipe.n_staged < N_ROWS
     assert "target" not in store.tables() if creates else store.table("target").count() == 0
-
-
-def test_the_lease_is_renewed_during_the_wait_for_a_page(store, pipe, monkeypatch):
-    renewed = []
-
-    def wait_for_page():
-        with monkeypatch.context() as patch:
-            patch.setattr(StagedPart, "_keep_alive", lambda part: renewed.append(part))
-            guard.check()
-
-    pipe.midway = wait_for_page
-    store.sql("CREATE TABLE target AS SELECT * FROM source")
-    assert len(renewed) == 1
 
 
 def test_an_upsert_of_many_pages_returns_its_rows(store, pipe):

@@ -38,8 +38,6 @@ from crescando.types import Position
 if TYPE_CHECKING:
     from crescando.sql.postgres.reflection import Definitions
 
-LEASE_S = 60.0
-"""Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
 
 WARNED_ROWS = 250_000
 """A query that copies this many rows to the client has a warning."""
@@ -151,7 +149,7 @@ class ExtractFetch:
         return [[rows_answer()(outcome)] for outcome in outcomes]
 
     def _by_pin(self, dispatcher: Dispatcher) -> list[Pages]:
-        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self.left_s())
+        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], None, self.left_s())
         try:
             tables: list[Pages] = []
             reservation, n_bytes = POOL.reservation(), 0

@@ -4,7 +4,7 @@ Invariants:
 
 - A pin is taken between two operations, at its log position.
 - Reads advance in steps after a cycle's operations, within a time budget, so that the process keeps serving.
-- The pins of transactions are evicted, oldest first, before they cause another pin or a write to be refused.
+- Yielding pins (see `pins`) are evicted, oldest first, before they cause the refusal of a pin or a write.
 - A *streamed* pin, which is that of a transaction or statement whose result is read in pages, causes no
   refusal: what it retains counts as the memory of a query, as its whole result would.
 - Where another pin would be evicted, a streamed one keeps the smaller of its snapshot and its remaining
@@ -44,6 +44,9 @@ TURNS_MAX = READS_MAX // 2
 
 MARGIN_BYTES = 32 << 20
 """The remaining pages of a streamed pin may use this much of the memory that queries leave to writes."""
+
+MEMORY_HINT = "end snapshots sooner, or raise storage.memory_bytes"
+_RETAINED_HINT = "end snapshots sooner, or raise storage.pinned_bytes"
 
 _PROBED_SHARE = 1 / 8
 """Pages are computed up to this share of what a pin retains, whatever the estimate of the rest. That is far
@@ -164,10 +167,9 @@ def _is_worth_draining(reads: Sequence[PagedRead], retained_bytes: int, room: in
     return missing_bytes <= room and ahead_bytes + missing_bytes <= retained_bytes
 
 
-def _released(n_bytes: int, setting: str) -> str:
+def _released(n_bytes: int, hint: str) -> str:
     return (
-        f"it was released to free memory, since snapshots retained {n_bytes:,} bytes of changed rows "
-        f"({setting})"
+        f"it was released to free memory, since snapshots retained {n_bytes:,} bytes of changed rows ({hint})"
     )
 
 
@@ -179,7 +181,7 @@ class PinWorker:
         self._by_position: dict[int, PinnedTables] = {}
         self._positions: dict[PinId, int] = {}
         self._evictable: dict[PinId, None] = {}
-        """The pins of transactions that are not streamed, oldest first."""
+        """The yielding pins that are not streamed, oldest first."""
         self._streamed: dict[PinId, StreamedTables] = {}
         self._paged: set[PinId] = set()
         self._draining: dict[PinId, _Excess] = {}
@@ -235,6 +237,10 @@ class PinWorker:
 
     # Work after a cycle's operations.
 
+    def let_yield(self, pins: Sequence[PinId]) -> None:
+        """Evict these pins too when memory is short. Since they are idle, they precede the others."""
+        self._evictable = dict.fromkeys(each for each in pins if each in self._pins) | self._evictable
+
     def narrow(self, requested: Sequence[tuple[PinId, Sequence[Shape]]] = ()) -> None:
         """Narrow the requested pins to the reads of their streams, and continue with earlier ones."""
         for pin, shapes in requested:
@@ -249,7 +255,7 @@ class PinWorker:
         return int(cast("Any", engine).streamed_bytes()) if self._streamed else 0
 
     def limit(self, engine: Engine, bytes_max: int, total_max: float = inf) -> int:
-        """Evict pins of transactions while pins retain too much; return what those not streamed retain.
+        """Evict yielding pins while pins retain too much; return what those not streamed retain.
 
         That is more than `bytes_max`, or any if the engine as a whole uses more than `total_max`.
         """
@@ -260,16 +266,16 @@ class PinWorker:
                 n_bytes > bytes_max or (n_bytes and statistics["bytes"] > total_max)
             ):
                 break
-            setting = "storage.pinned_bytes" if n_bytes > bytes_max else "storage.memory_bytes"
+            hint = _RETAINED_HINT if n_bytes > bytes_max else MEMORY_HINT
             for pin in list(self._evictable)[: 1 + len(self._evictable) // 4]:
-                self._evict(pin, _released(n_bytes, setting))
+                self._evict(pin, _released(n_bytes, hint))
         if streamed_bytes and statistics["pinned_bytes"] > bytes_max:
-            self._limit_streams("storage.pinned_bytes")
+            self._limit_streams(_RETAINED_HINT)
         elif streamed_bytes and statistics["bytes"] + streamed_bytes > total_max:
-            self._limit_streams("storage.memory_bytes")
+            self._limit_streams(MEMORY_HINT)
         return n_bytes
 
-    def _limit_streams(self, setting: str) -> None:
+    def _limit_streams(self, hint: str) -> None:
         """Replace the snapshots of streamed pins by their remaining pages, where that frees memory."""
         for pin, tables in list(self._streamed.items()):
             if (n_bytes := tables.retained_bytes()) <= UNRESERVED_BYTES:
@@ -277,7 +283,7 @@ class PinWorker:
             if tables.is_out_of_memory():
                 self._evict(pin, _released(n_bytes, "the process is out of memory; see CRESCANDO_MEMORY"))
             else:
-                self._draining[pin] = _Excess(n_bytes, _released(n_bytes, setting))
+                self._draining[pin] = _Excess(n_bytes, _released(n_bytes, hint))
 
     def _drain(self, pin: PinId, excess: _Excess, budget: TimeBudget) -> bool:
         """Compute the remaining pages of a pin and release its snapshot; return False to continue later."""
@@ -426,8 +432,8 @@ class PinWork:
         The estimated time of `reads`.
     limits : (int, float) or None
         The arguments of `PinWorker.limit`, if it is due.
-    narrowings : tuple
-        The argument of `PinWorker.narrow`.
+    narrowings, yielding : tuple
+        The arguments of `PinWorker.narrow` and `PinWorker.let_yield`.
     """
 
     worker: PinWorker = field(default_factory=PinWorker)
@@ -438,12 +444,13 @@ class PinWork:
     expected_s: float = 0.0
     limits: tuple[int, float] | None = None
     narrowings: tuple[tuple[PinId, Sequence[Shape]], ...] = ()
+    yielding: tuple[PinId, ...] = ()
 
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
         has_requests = self.ends or self.fetches or self.reads or self.limits or self.narrowings
-        return not has_requests and self.worker.is_idle
+        return not (has_requests or self.yielding) and self.worker.is_idle
 
     def is_brief(self) -> bool:
         """Whether the reads should take only milliseconds; call it only while the scan thread is idle."""
@@ -453,6 +460,8 @@ class PinWork:
         """Release the ended pins. This precedes the cycle's writes, which would copy rows for them."""
         for pin in self.ends:
             self.worker.end(pin)
+        if self.yielding:
+            self.worker.let_yield(self.yielding)
         if self.narrowings:
             self.worker.narrow(self.narrowings)
 

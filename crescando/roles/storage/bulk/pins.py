@@ -6,13 +6,20 @@ Invariants:
 
 - A pin is taken at its log position, so all owners of a range at that position have the same rows, whatever
   moves later.
-- A pin lasts until it is released or its lease expires by this process's clock. Above the memory watermark,
-  pins are evicted, oldest first, while they retain any memory.
-- The pins of transactions do not count towards ``storage.pins``. What they retain is measured shortly after
-  every write, and they are evicted to keep it within ``storage.pinned_bytes`` and below the watermark.
+- A pin lasts until it is released or its lease expires by this process's clock. The lease is suspended while
+  the pin has a *keeper*: a client that has sent `KeepPin` on its current connection. A release is therefore
+  never lost: either it arrives, or the connection ends and the lease runs.
+- Above the memory watermark, pins are evicted, oldest first, while they retain any memory.
+- The pins of transactions, and kept ones that have not been read for a lease, are *yielding*. They do not
+  count towards ``storage.pins``. What they retain is measured shortly after every write, and they are evicted
+  to keep it within ``storage.pinned_bytes`` and below the watermark.
 - A streamed pin (see `pin_worker`) first computes its remaining pages. It is then *detached*: it answers the
   fetches of its reads and renews its lease, but reports to all other requests that it has ended.
 - No request is accepted for a pin that has ended. A request for an unknown pin fails at once.
+
+For example, a transaction's client is killed. Its connection closes, the supervisors expel it three seconds
+later, and the pin ends then. If the client is only suspended, it is expelled while still connected. The pin
+then has a whole lease, in which the client can rejoin under a new identity and keep it again.
 """
 
 from __future__ import annotations
@@ -35,6 +42,7 @@ from crescando.protocol.pins import (
     STRIPS_MAX,
     FetchPinned,
     HoldingRequest,
+    KeepPin,
     NarrowPin,
     PinCommand,
     PinFault,
@@ -47,7 +55,14 @@ from crescando.protocol.pins import (
     RenewPin,
 )
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.bulk.pin_worker import FetchJob, PinResult, PinWork, PinWorker, TakePin
+from crescando.roles.storage.bulk.pin_worker import (
+    MEMORY_HINT,
+    FetchJob,
+    PinResult,
+    PinWork,
+    PinWorker,
+    TakePin,
+)
 from crescando.roles.storage.scheduler.decoding import DecodedShape
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Pin, decode_control
@@ -66,8 +81,8 @@ FETCHES_MAX, FETCHES_PER_CLIENT_MAX = 256, 8
 WAITING_MAX = 256
 """Limit on the requests that wait for one pin to be taken."""
 
-TRANSACTIONAL_MAX = 1 << 16
-"""Limit on the pins of transactions, each of which takes a few kilobytes even if no row changes."""
+YIELDING_MAX = 1 << 16
+"""Limit on the yielding pins, each of which takes a few kilobytes even if no row changes."""
 
 MEASURE_S, MEASURE_EACH_S = 0.02, 0.0005
 """Delay from a write to the measurement of what pins retain, and its increase per pin, which bounds the cost.
@@ -89,6 +104,8 @@ class _Pin:
         The pinned tables that this process does not store.
     avoided : tuple of int
         The tables whose reads a routing plug-in sends to other processes.
+    keepers, disconnected : set of ProcessId
+        The clients that keep it, and the former keepers whose connections have ended.
     holding
         None until the scan thread has taken the pin.
     waiting : list
@@ -104,12 +121,20 @@ class _Pin:
     absent: tuple[int, ...]
     avoided: tuple[int, ...]
     is_transactional: bool
+    is_yielding: bool = False
+    keepers: set[ProcessId] = field(default_factory=set)
+    disconnected: set[ProcessId] = field(default_factory=set)
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
     routing_state: bytes = b""
     may_stream: bool = False
     is_streamed: bool = False
     detached_reason: str = ""
+
+    @property
+    def due_s(self) -> float:
+        """When it expires, or begins to yield."""
+        return inf if self.keepers and self.is_yielding else self.until_s
 
 
 def _staged(load: LoadId, config: StoreConfig) -> tuple[str, TableSchema, tuple[int, ...]] | None:
@@ -149,6 +174,7 @@ class PinManager:
         self._ended: OrderedDict[PinId, str] = OrderedDict()
         self._to_release: list[PinId] = []
         """The pins that the scan thread has yet to release."""
+        self._to_yield: list[PinId] = []
         self._to_narrow: dict[PinId, tuple[Shape, ...]] = {}
         self._fetches: list[FetchJob] = []
         self._n_open: dict[ProcessId, int] = {}
@@ -157,7 +183,7 @@ class PinManager:
         """The pins that each client has read last, and until when it counts as reading them."""
         self._to_send: list[tuple[ProcessId, PinReply]] = []
         self._is_behind = False
-        self._n_transactional = 0
+        self._n_yielding = 0
         self._expire_at_s = inf
         """No lease expires before this."""
         self._measure_at_s = inf
@@ -176,10 +202,10 @@ class PinManager:
         pin = PinId(message.sender, message.number)
         if not isinstance(body, Pin) or pin in self._ended:
             return
-        if body.is_transactional and self._n_transactional >= TRANSACTIONAL_MAX:
-            self._record_end(pin, f"{TRANSACTIONAL_MAX:,} snapshots are open; end unused transactions")
+        if body.is_transactional and self._n_yielding >= YIELDING_MAX:
+            self._record_end(pin, f"{YIELDING_MAX:,} snapshots are open; end unused transactions")
             return
-        if not body.is_transactional and len(self._pins) - self._n_transactional >= self._limits.pins:
+        if not body.is_transactional and len(self._pins) - self._n_yielding >= self._limits.pins:
             self._record_end(
                 pin,
                 f"the limit of {self._limits.pins} pinned snapshots is reached (storage.pins); close unused "
@@ -199,11 +225,25 @@ class PinManager:
         self._pins[pin] = state
         if isinstance(config, TableConfig) and not body.is_transactional:
             state.routing_state = config.saved_state()
-        self._n_transactional += body.is_transactional
+        state.is_yielding = body.is_transactional
+        self._n_yielding += state.is_yielding
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
         bytes_max = self._limits.pinned_bytes
         self._put(TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged, is_paged), at)
+
+    def on_members_changed(
+        self, before: StoreConfig, after: StoreConfig, sender: ProcessId, now_s: float
+    ) -> None:
+        """Stop keeping pins for the clients that a message has removed, and end those of dead clients."""
+        departed = before.members() - after.members() if self._pins else frozenset()
+        for pin, state in list(self._pins.items()) if departed else ():
+            for client in state.keepers & departed:
+                self._drop_keeper(state, client, now_s)
+            dead = state.disconnected & departed - {sender}  # A client that leaves sends that itself.
+            state.disconnected -= departed
+            if dead and not (state.keepers or state.disconnected):
+                self._end(pin, f"its client {min(dead)} has ended or lost its connection")
 
     # Client requests.
 
@@ -232,6 +272,13 @@ class PinManager:
                 if now_s + body.lease_s > state.until_s:
                     state.lease_s, state.until_s = body.lease_s, now_s + body.lease_s
                 self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
+            case KeepPin():
+                state.disconnected.discard(peer)
+                if body.is_kept:
+                    state.keepers.add(peer)
+                elif peer in state.keepers:
+                    self._drop_keeper(state, peer, now_s)
+                self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
             case HoldingRequest():
                 self.reply(peer, message.request, self._detached_fault(state) or PinHeld(state.holding))
             case NarrowPin():
@@ -240,6 +287,12 @@ class PinManager:
                 state.is_streamed = state.may_stream
                 self._note_read(peer, pin, now_s)
                 self._fetch(peer, message.request, body, state.holding)
+
+    def _drop_keeper(self, state: _Pin, client: ProcessId, now_s: float) -> None:
+        """Remove a keeper, and restart the lease."""
+        state.keepers.remove(client)
+        state.until_s = max(state.until_s, now_s + state.lease_s)
+        self._expire_at_s = min(self._expire_at_s, state.until_s)
 
     def _narrow(self, request: NarrowPin, state: _Pin) -> PinFault | None:
         shapes = tuple(each.shape for each in map(self._shape_of, request.shapes) if each is not None)
@@ -318,14 +371,17 @@ class PinManager:
         if len(reading) > FETCHES_PER_CLIENT_MAX:
             del reading[next(iter(reading))]
 
-    def on_disconnected(self, peer: ProcessId) -> None:
-        """Drop a disconnected client's requests; it will repeat them."""
+    def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
+        """Drop a disconnected client's requests, including those to keep pins; it will repeat them."""
         self._reading.pop(peer, None)
         n_fetches = len(self._fetches)
         self._fetches = [each for each in self._fetches if each.client != peer]
         self._count(peer, len(self._fetches) - n_fetches)
         for state in self._pins.values():
             state.waiting = [each for each in state.waiting if each[0] != peer]
+            if peer in state.keepers:
+                self._drop_keeper(state, peer, now_s)
+                state.disconnected.add(peer)
         self._to_send = [each for each in self._to_send if each[0] != peer]
 
     def reply(self, peer: ProcessId, request: int, reply: PinResponse) -> None:
@@ -352,8 +408,8 @@ class PinManager:
         state = self._pins.pop(pin, None)
         if state is not None:
             self._to_release.append(pin)
-            self._n_transactional -= state.is_transactional
-            if not self._n_transactional:
+            self._n_yielding -= state.is_yielding
+            if not self._n_yielding:
                 self._measure_at_s = inf
             if state.is_transactional and reason is CLOSED and not state.waiting:
                 return  # Nobody will ask, and so many records would displace the reasons of evictions.
@@ -371,9 +427,14 @@ class PinManager:
     def _expire(self, now_s: float) -> None:
         if now_s < self._expire_at_s:
             return
-        for pin in [pin for pin, state in self._pins.items() if now_s >= state.until_s]:
-            self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s expired")
-        self._expire_at_s = min((state.until_s for state in self._pins.values()), default=inf)
+        for pin, state in [(pin, state) for pin, state in self._pins.items() if now_s >= state.due_s]:
+            if state.keepers:
+                state.is_yielding = True
+                self._n_yielding += 1
+                self._to_yield.append(pin)
+            else:
+                self._end(pin, f"its lease of {state.lease_s:g} s expired")
+        self._expire_at_s = min((state.due_s for state in self._pins.values()), default=inf)
 
     def evict(self, *, evict_all: bool = False) -> bool:
         """End the oldest pin, or all, if pins retain memory. Return whether any ended.
@@ -384,7 +445,7 @@ class PinManager:
             return False
         pins = [pin for pin, state in self._pins.items() if not state.is_streamed]
         for pin in pins if evict_all else pins[:1]:
-            self._end(pin, "it was released to free memory")
+            self._end(pin, f"it was released to free memory ({MEMORY_HINT})")
         return bool(pins)
 
     # Exchange with the scan thread.
@@ -397,7 +458,7 @@ class PinManager:
     @property
     def has_work(self) -> bool:
         """Whether the pins need a cycle."""
-        return self.has_slow_work or bool(self._to_release or self._to_narrow)
+        return self.has_slow_work or bool(self._to_release or self._to_yield or self._to_narrow)
 
     @property
     def has_slow_work(self) -> bool:
@@ -410,19 +471,21 @@ class PinManager:
         self._expire(now_s)
 
     def on_change(self, now_s: float) -> None:
-        """Schedule a measurement, since a cycle may make the pins of transactions retain more memory."""
-        if self._n_transactional:
-            due_s = now_s + MEASURE_S + MEASURE_EACH_S * self._n_transactional
+        """Schedule a measurement, since a cycle may make the yielding pins retain more memory."""
+        if self._n_yielding:
+            due_s = now_s + MEASURE_S + MEASURE_EACH_S * self._n_yielding
             self._measure_at_s = min(self._measure_at_s, due_s)
 
     def take_work(self, total_max: float = inf, *, measures: bool = False) -> PinWork:
         """Return the work for the next cycle; `measures` if its result may report that memory is full."""
         limits = None
-        if self._n_transactional and (measures or self._now_s >= self._measure_at_s):
+        if self._n_yielding and (measures or self._now_s >= self._measure_at_s):
             limits, self._measure_at_s = (self._limits.pinned_bytes, total_max), inf
         fetches, self._fetches = tuple(self._fetches), []
         ends, self._to_release = tuple(self._to_release), []
         work = PinWork(self._worker, ends, fetches, self._limits.pinned_s, limits=limits)
+        if self._to_yield:
+            work.yielding, self._to_yield = tuple(self._to_yield), []
         if self._to_narrow:
             work.narrowings, self._to_narrow = tuple(self._to_narrow.items()), {}
         return work
@@ -474,6 +537,5 @@ class PinManager:
     @property
     def wake_at_s(self) -> float | None:
         """When a lease may expire or a measurement becomes due."""
-        if not self._pins:
-            return None
-        return min(self._expire_at_s, self._measure_at_s if self._measure_at_s > self._now_s else inf)
+        at_s = min(self._expire_at_s, self._measure_at_s if self._measure_at_s > self._now_s else inf)
+        return at_s if self._pins and at_s < inf else None

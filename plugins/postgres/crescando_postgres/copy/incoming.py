@@ -311,6 +311,7 @@ class CopyIn:
             self._load = self._session.begin_load(
                 self._table.name, job=job, columns=self._names, lease_s=LEASE_S
             )
+            self._load._keep()
             self._require_same_columns(self._load.ticket.schema)
             self._part = self._session.stage(self._load.ticket, 0, 0)
             self._locks.watch(self._part)
