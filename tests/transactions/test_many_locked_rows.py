@@ -59,15 +59,15 @@ def test_lock_that_another_client_takes_meanwhile_is_respected(pair, pool, monke
     pair[0].sql(f"INSERT INTO a SELECT n, 0 FROM generate_series(4, {MANY + 10}) AS s (n)")
     rival, holder = pair[1].begin(locks=True), pair[0].begin(locks=True)
     rival.sql(LOCK_ONE.format(MANY + 10))
-    searches, original = [], requester.locks_of_others
+    parts, original = [], requester.Requester._take_here
 
-    def search(locker, table):
-        searches.append(found := (yield from original(locker, table)))
-        if len(searches) == 1:
+    def take_here(self, names, *arguments, **options):
+        if not parts:
             rival.sql("UPDATE a SET n = 3 WHERE id = 77")
-        return found
+        parts.append(names)
+        return original(self, names, *arguments, **options)
 
-    monkeypatch.setattr(requester, "locks_of_others", search)
+    monkeypatch.setattr(requester.Requester, "_take_here", take_here)
     running = blocked(pool, pair[0], holder, f"SELECT n FROM a WHERE id <= {MANY} FOR UPDATE")
     rival.commit()
     assert sum(n for (n,) in running.result(60).rows()) == 3

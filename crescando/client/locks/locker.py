@@ -252,10 +252,13 @@ class Locker(Requester):
                 each.on_locked(name)
 
     def record_new(self, locks: dict[Name, LockStrength]) -> None:
-        """See `Holder.record_new`. No other transaction may have implicit locks in the table."""
+        """See `Holder.record_new`."""
         self._undo.extend(zip(repeat(self.held), locks, repeat(None)))
         self.held.update(locks)
         self.table.writers[self] = None
+        for each in self.table.implicit_besides(self, next(iter(locks))[0]):
+            for name in locks:
+                each.on_locked(name)
 
     def record_table(self, table: int, mode: LockMode) -> None:
         """See `Holder.record_table`."""

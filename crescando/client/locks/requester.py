@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass
+from itertools import batched
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.foreign import locks_of_others
+from crescando.client.locks.foreign import examine_everywhere
 from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
@@ -171,10 +172,8 @@ class Requester(ClientHolder):
         if self.requested is not None:
             self.requested.update(names)
         wants_many = len(names) >= TOGETHER_MIN and (n_wanted is None or n_wanted >= len(names))
-        if wants_many and (yield from self._take_together(names, strength)):
-            return list(range(len(names)))
-        taken: list[int] = []
-        for start in range(0, len(names), ATTEMPT_MAX):
+        taken = list(range((yield from self._take_together(names, strength)))) if wants_many else []
+        for start in range(len(taken), len(names), ATTEMPT_MAX):
             part = names[start : start + ATTEMPT_MAX]
             n_left = len(part) if n_wanted is None else min(n_wanted - len(taken), len(part))
             indexes = yield from self._attempt(part, strength, n_left, skips=skips, is_final=is_final)
@@ -224,47 +223,54 @@ class Requester(ClientHolder):
                     break
         return taken
 
-    def _take_together(self, names: Sequence[Name], strength: LockStrength) -> Steps[bool]:
-        """Lock many keys of one table if none has a holder; otherwise return False without those locks.
+    def _take_together(self, names: Sequence[Name], strength: LockStrength) -> Steps[int]:
+        """Lock many keys of one table in large parts, up to the first with a holder; return their number."""
+        if self.is_weak or self.is_lasting or not (n_parts := len(names) // TOGETHER_MIN):
+            return 0
+        size = -(-len(names) // n_parts)
+        for start in range(0, len(names), size):
+            guard.check()
+            claim_locks(len(self.held) + size)
+            if not (yield from self._take_part(names[start : start + size], strength)):
+                return start
+        return len(names)
+
+    def _take_part(self, names: Sequence[Name], strength: LockStrength) -> Steps[bool]:
+        """Lock all of some keys, or else none.
 
         The manager records only a marker for them, as for implicit locks. It precedes the locks, and the
-        final search for other holders follows them, so that at least one of two rivals sees the other.
+        question to the other clients follows them, so that at least one of two rivals sees the other.
         """
         table = names[0][0]
-        if self.is_weak or self.is_lasting or not (yield from self._are_free_elsewhere(names)):
+        if self.is_central(table):
+            yield from self.sharers(table)  # The manager may delegate the table instead.
+        if not self.is_central(table):
+            yield from self.examine(names)
+            return self._take_here(names, strength, has_marker=False)
+        self._unrecorded |= {table}
+        yield from self.acquire(marker_of(table), LockStrength.KEY_SHARE)
+        if not self._take_here(names, strength, has_marker=True):
             return False
-        if is_central := self.is_central(table):
-            self._unrecorded |= {table}
-            yield from self.acquire(marker_of(table), LockStrength.KEY_SHARE)
-        for start in range(0, len(names), LOCKS_PER_CLAIM):
-            guard.check()
-            claim_locks(len(self.held))
-            if not self._take_here(names[start : start + LOCKS_PER_CLAIM], strength, has_marker=is_central):
-                self.weaken(dict.fromkeys(names[:start]))
-                return False
-        if is_central and not (yield from self._are_free_elsewhere(names)):
-            self.weaken(dict.fromkeys(names))
-            return False
-        return True
+        coverage = yield from examine_everywhere(self, names, (yield from self.sharers(table)))
+        if all(held + strength < LockStrength.UPDATE for held, _ in coverage.values()):
+            return True
+        self.weaken(dict.fromkeys(names))
+        with self.table.mutex:
+            for each in self.table.implicit_besides(self, table):
+                each.examined = set()  # They can now receive these locks.
+        return False
 
     def _take_here(self, names: Sequence[Name], strength: LockStrength, *, has_marker: bool) -> bool:
         queues, table = self._queues, names[0][0]
         with self.table.mutex:
-            if self._is_closed or queues.gates or self.table.implicit_besides(self, table):
+            implicit = self.table.implicit_besides(self, table)
+            if self._is_closed or queues.gates or not queues.holders.keys().isdisjoint(names):
                 return False
-            if (self.is_central(table) and not has_marker) or not queues.holders.keys().isdisjoint(names):
+            is_examined = not self.is_central(table) and all(x.examined.issuperset(names) for x in implicit)
+            if not (has_marker or is_examined):
                 return False
             queues.take_free(self, names, strength)
             return True
-
-    def _are_free_elsewhere(self, names: Sequence[Name]) -> Steps[bool]:
-        """Return whether no other transaction that the manager knows can hold one of some names."""
-        if (reply := (yield from self._try_centrally(Trial(self, names[0][0], [], n_wanted=0)))) is None:
-            return True
-        if reply.examiners:
-            return False
-        locks = yield from locks_of_others(self, names[0][0])
-        return not locks or locks.keys().isdisjoint(names)
 
     def _try_centrally(self, trial: Trial) -> Steps[Granted | None]:
         """Return the manager's reply, or None if the client can decide the trial itself."""
@@ -305,13 +311,15 @@ class Requester(ClientHolder):
         """Like `acquire`, for names of one table, in order."""
         if self.requested is not None:
             self.requested.update(names)
-        if len(names) >= TOGETHER_MIN:
-            names = [each for each in names if self.held.get(each, -1) < strength] if self.held else names
-            if len(names) >= TOGETHER_MIN and (yield from self._take_together(names, strength)):
-                return {}
-        passed, n_locked = {}, 0
+        if len(names) >= TOGETHER_MIN and self.held:
+            names = [each for each in names if self.held.get(each, -1) < strength]
+        passed, n_locked, contended_end = {}, 0, 0
         while n_locked < len(names):
             guard.check()
+            if contended_end <= n_locked <= len(names) - TOGETHER_MIN:
+                n_locked += yield from self._take_together(names[n_locked:], strength)
+                contended_end = n_locked + TOGETHER_MIN
+                continue
             if n_locked < len(names) - 1:
                 part = names[n_locked : n_locked + ATTEMPT_MAX]
                 n_free = len(
@@ -455,11 +463,14 @@ class Requester(ClientHolder):
 
     def receive_centrally(self, names: Collection[Name], strength: LockStrength) -> Steps[bool]:
         """Like `receive`, for names of one table. Return False if the client grants those by now."""
-        trial = Trial(self, next(iter(names))[0], list(names), strength, n_wanted=len(names), skips=True)
         with self.table.mutex:
             self._received = self._received.union(names)
         try:
-            return (yield from self._try_centrally(trial)) is not None
+            for part in map(list, batched(names, ATTEMPT_MAX, strict=False)):
+                trial = Trial(self, part[0][0], part, strength, n_wanted=len(part), skips=True)
+                if (yield from self._try_centrally(trial)) is None:
+                    return False
+            return True
         finally:
             with self.table.mutex:
                 self._received = self._received.difference(names)
@@ -472,11 +483,12 @@ class Requester(ClientHolder):
 
     def examine(self, names: Sequence[Name]) -> Steps[None]:
         """Make the implicit locks of others on some names of one table explicit, for `try_acquire`."""
-        while self.table.implicit and (unknown := list(filter(self._unexamined_by, names))):
-            if self.is_central(unknown[0][0]):
+        while self.table.implicit and (first := next(filter(self._unexamined_by, names), None)):
+            if self.is_central(first[0]):
                 return
-            if (implicit := self._unexamined_by(unknown[0])) is not None:
-                yield from implicit.examine(self, unknown)
+            if (implicit := self._unexamined_by(first)) is not None:
+                examined = implicit.examined
+                yield from implicit.examine(self, [x for x in names if x[1] and x not in examined])
 
     # Releases.
 

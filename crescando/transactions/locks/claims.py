@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
 
@@ -24,22 +25,39 @@ from crescando.client.integrity.keys import with_nulls
 from crescando.engine.expressions.row_hash import WORD, hash_each
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.row_keys import identifying_key, with_row_key
-from crescando.protocol.requests import Request
+from crescando.engine.statement.shape import Parameter
+from crescando.expressions.parameters import literal_type
+from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
-from crescando.transactions.buffer.layout import Name, Predicate, TableLayout, Values, layout_of, projector
+from crescando.transactions.atomic.infallible import conjuncts
+from crescando.transactions.buffer.layout import (
+    Name,
+    Predicate,
+    TableLayout,
+    Values,
+    condition,
+    conjunction,
+    layout_of,
+    projector,
+    shifted,
+)
 from crescando.transactions.buffer.lookups import Found
-from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.buffer.reads import ReadSet, check_shape, digest_of
+from crescando.transactions.commit.fences import fenced_rows, predicate_of
 from crescando.transactions.commit.passage import on_fork
 from crescando.transactions.sender import Sender
 
 RowTest = Callable[[Values], bool]
 
+FETCHED_MAX = 256
+"""Storage tests the rows of more names, so that the client fetches only those that may be claimed."""
+
 
 class NamedRows:
     """Lock names on one key of a table, whose rows it reads on demand.
 
-    The *current* rows are those of the claimant's `fork`, if it has one.
+    The *current* rows are those of the claimant's `fork`, if it has one. A result can have further rows.
     """
 
     def __init__(self, session: Dispatcher, layout: TableLayout, fork: int | None, names: list[Name]) -> None:
@@ -48,6 +66,7 @@ class NamedRows:
         self._key = _key_of(layout, self.ids)
         self.are_rows = not isinstance(self._key, Unique) and set(self._key) == set(layout.identity)
         """Whether the names are those of rows, and not of other unique values."""
+        self.are_many = len(names) > FETCHED_MAX
         self._current: dict[TableLayout, Found] = {}
 
     @classmethod
@@ -55,7 +74,7 @@ class NamedRows:
         cls, session: Dispatcher, layout: TableLayout, fork: int | None, names: Iterable[Name]
     ) -> Iterator[NamedRows]:
         """Group the names of a table."""
-        for ids, group in groupby(sorted(set(names), key=itemgetter(1)), itemgetter(1)):
+        for ids, group in groupby(sorted(dict.fromkeys(names), key=itemgetter(1)), itemgetter(1)):
             if ids:
                 yield cls(session, layout, fork, list(group))
 
@@ -71,23 +90,63 @@ class NamedRows:
             (self._current[layout],) = yield from self._read(layout, [self._fork])
         return self._current[layout]
 
-    def _read(self, returned: TableLayout, forks: Sequence[int | None]) -> Steps[list[Found]]:
-        layout, sender, values = self._layout, Sender(self._session), [name[2] for name in self.names]
-        predicate: Predicate
+    def current_within(self, layout: TableLayout, write: Request) -> Steps[Found]:
+        """Like `current`, but it may omit the rows that an update or delete does not match."""
+        if not self.are_many or layout in self._current or (rows := fenced_rows(write)) is None:
+            return (yield from self.current(layout))
+        (named, values), (where, parameters) = self._predicate, predicate_of(rows)
+        assert where is not None
+        both = conjunction([*conjuncts(named), *conjuncts(shifted(where, len(values)))])
+        return (yield from self._read(layout, [self._fork], (both, (*values, *parameters))))[0]
+
+    def may_differ(self) -> Steps[bool]:
+        """Return False if storage shows that many rows are equal in the table and in the fork."""
+        if not self.are_many:
+            return True
+        layout, (where, values) = self._layout, self._predicate
+        read = layout.read(where, values)
+        shape, parameters = (
+            check_shape(read.shape, where, layout.refs, len(values)),
+            (*values, self._sender.seed()),
+        )
+        check = structs.replace(read, shape=shape, parameters=parameters)
+        stored, forked = map(digest_of, (yield from self._run(check, [None, self._fork])))
+        return stored != forked
+
+    @cached_property
+    def _sender(self) -> Sender:
+        return Sender(self._session)
+
+    @cached_property
+    def _predicate(self) -> Predicate:
+        """Selects the named rows, and possibly others."""
+        layout, values = self._layout, [name[2] for name in self.names]
         if self.are_rows and not layout.key_indices:
-            predicate = layout.among_rows(values, sender.seed())
-        else:
-            predicate = layout.among(layout.parts_of(self._key), [*zip(*values, strict=True)], sender.seed())
-        read = returned.read(*predicate)
-        # Each fence is a new version, so the read is valid for all that have its columns.
-        read = structs.replace(read, shape=structs.replace(read.shape, table=layout.shared_id, names=0))
-        requests = [read if each is None else on_fork(read, each) for each in forks]
+            return layout.among_rows(values, self._sender.seed())
+        columns = [*zip(*values, strict=True)]
+        if self.are_many and self.are_rows and len(columns) == 1:
+            key = layout.refs[layout.key_indices[0]]
+            # Storage needs far less time for a range than for a long list.
+            if key.type.is_integer and (high := max(columns[0])) - (low := min(columns[0])) < 2 * len(values):
+                first, last = (Parameter(at, literal_type(key.type)) for at in range(2))
+                return conjunction([condition(">=", key, first), condition("<=", key, last)]), (low, high)
+        return layout.among(layout.parts_of(self._key), columns, self._sender.seed())
+
+    def _read(
+        self, returned: TableLayout, forks: Sequence[int | None], predicate: Predicate | None = None
+    ) -> Steps[list[Found]]:
         project, results = projector(returned, returned.parts_of(self._key)), []
-        for outcome in (yield from ReadSet.run_unrecorded(sender, requests)):
+        for outcome in (yield from self._run(returned.read(*predicate or self._predicate), forks)):
             results.append(found := Found())
             for row in physical_rows(outcome):
                 found.setdefault(project(row), []).append(row)
         return results
+
+    def _run(self, read: Request, forks: Sequence[int | None]) -> Steps[list[ReadOutcome]]:
+        # Each fence is a new version, so the read is valid for all that have its columns.
+        shape = structs.replace(read.shape, table=self._layout.shared_id, names=0)
+        read = structs.replace(read, shape=shape)
+        return ReadSet.run_unrecorded(self._sender, [read if x is None else on_fork(read, x) for x in forks])
 
 
 def _key_of(layout: TableLayout, ids: Sequence[int]) -> Key:
@@ -175,6 +234,8 @@ class RowClaim:
         For a write by predicate, selects the matching rows that it leaves equal.
     is_narrowed : bool
         Whether it covers only those, because the others now differ in the fork.
+    write : Request or None
+        The write by predicate.
     """
 
     table: TableSchema
@@ -183,6 +244,7 @@ class RowClaim:
     matches: RowTest
     is_unchanged: RowTest | None = None
     is_narrowed: bool = False
+    write: Request | None = None
 
     @classmethod
     def of_write(cls, session: Dispatcher, write: Request) -> RowClaim:
@@ -202,7 +264,7 @@ class RowClaim:
             return bool(assigned) and all(row[at] == term(row) for at, term in assigned)
 
         strength = LockStrength.NO_KEY_UPDATE if assigned else LockStrength.UPDATE
-        return cls(write.schema, strength, layout, matches, is_unchanged)
+        return cls(write.schema, strength, layout, matches, is_unchanged, write=write)
 
     @classmethod
     def of_hashes(
@@ -217,7 +279,10 @@ class RowClaim:
         """Return the names that it locks."""
         if not named.are_rows:
             return []
-        found = yield from named.current(self.layout)
+        layout, write = self.layout, self.write
+        found = yield from named.current(layout) if write is None else named.current_within(layout, write)
+        if not found:
+            return []
         return [name for name in named.names if any(map(self._covers, found.get(name[2], ())))]
 
     def _covers(self, row: Values) -> bool:

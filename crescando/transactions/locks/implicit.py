@@ -83,6 +83,8 @@ class TableClaims:
         return found
 
     def _differing(self, named: NamedRows) -> Steps[Strengths]:
+        if not (yield from named.may_differ()):
+            return {}
         (stored, forked), found = (yield from named.stored_and_current()), {}
         # Without a primary key, any update gives a row another name.
         are_updated = named.are_rows and not (self._layout.key_indices or self.may_have_removed)
@@ -174,10 +176,13 @@ class ClaimedLocks:
             users = self._locks.queues.table_holders.get(table, {}).values()
             self._earlier = set[Hashable]().union(*locks.values(), *users) - {self.holder}
             self._claims.running, self.examined = claims, set()
-        if self._earlier and (yield from self._busy(self._earlier)):
+        if self._earlier and (yield from self._busy_in(locks, self._earlier)):
             return False
         self._earlier, self.examined = (), set()
-        return not (yield from self._busy(None))
+        # A row that has kept its holders has not changed since it was tested.
+        now = yield from locks_of_others(self.holder, table)
+        new = {name: holders for name, holders in now.items() if holders != locks.get(name)}
+        return not (yield from self._busy_in(new, None))
 
     def await_others(self) -> Steps[None]:
         """Wait until no other transaction holds a lock that the statement claims."""
@@ -214,7 +219,11 @@ class ClaimedLocks:
 
     def _busy(self, among: Collection[Hashable] | None) -> Steps[Strengths]:
         """Return some locks that the statement needs of some other transactions, or of any."""
-        locks, busy = (yield from locks_of_others(self.holder, self._claims.table)), Strengths()
+        locks = yield from locks_of_others(self.holder, self._claims.table)
+        return (yield from self._busy_in(locks, among))
+
+    def _busy_in(self, locks: Locks, among: Collection[Hashable] | None) -> Steps[Strengths]:
+        busy = Strengths()
         for part, claim in product(in_parts(locks), self._claims.running):
             if busy:
                 break
