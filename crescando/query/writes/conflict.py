@@ -11,13 +11,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+import numpy as np
+from msgspec import structs
+
 from crescando.catalog.constraints import Key, Unique
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.integrity.keys import ComputedKey
 from crescando.engine import guard
 from crescando.engine.expressions.python_values import python_value, python_values
-from crescando.engine.statement.shape import STEPS_MAX, Row
+from crescando.engine.statement.shape import STEPS_MAX, Column, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.expressions.binder.template import Template
 from crescando.expressions.expression import (
@@ -29,10 +32,14 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.expressions.functions import all_of, any_of
+from crescando.expressions.values.columns import null_column, take
 from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues, RequestBuilder
+from crescando.query.writes.listed_rows import ListedRows
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
+from crescando.transactions import write_paths
+from crescando.types import HIDDEN
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
@@ -92,6 +99,8 @@ class ConflictUpdate:
                 "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicate keys",
                 sqlstate="21000",
             )
+        if self._can_list(intake) and len(rounds) == 1:
+            return [self._listed_update(intake, rounds[0], values), *inserts]
         room, widths = STEPS_MAX - len(inserts), _WIDTHS
         if self._computed or self._key != self._schema.declared_key:  # Each update is a scan.
             widths = tuple(n for n in _WIDTHS if n >= min(intake.n_rows, _WIDTHS[-1]))
@@ -115,6 +124,42 @@ class ConflictUpdate:
                     values.update({_key(name, index): column[row] for name, column in columns.items()})
                 (after if number else before).append(self._bindings[width].request(values))
         return [*before, *inserts, *after]
+
+    def _can_list(self, intake: TypedRows) -> bool:
+        """Return whether the rows are many, and storage can find them by the hashes of their primary key."""
+        is_primary = not self._computed and self._key == self._schema.declared_key
+        is_hashed_by_value = not any(self._schema.column(name).type.is_packed for name in self._key)
+        return write_paths.is_large(intake.n_rows) and is_primary and is_hashed_by_value
+
+    def _listed_update(self, intake: TypedRows, rows: Sequence[int], values: ParamValues) -> Request:
+        """Return one update of the keys of some proposed rows, which looks their values up in lists.
+
+        It is bound as if the table had those values in further columns.
+        """
+        schema, template, excluded = self._schema, self._template, dict[str, ColumnDef]()
+        given = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
+
+        def proposed(column: ColumnName) -> Expr:
+            if not isinstance(column, Excluded):
+                return column
+            number, kind = schema.columns[-1].id + 1 + len(excluded), schema.column(column.name).type
+            added = excluded.setdefault(column.name, ColumnDef(f"{HIDDEN}{number}", kind, True, number))
+            return ColumnName(added.name)
+
+        def listed(name: str) -> Column:
+            return (
+                take(given[name], numbers) if name in given else null_column(schema.column(name), len(rows))
+            )
+
+        where = None if template.where is None else with_columns(template.where, proposed)
+        assignments = tuple((name, with_columns(term, proposed)) for name, term in template.assignments)
+        widened = structs.replace(schema, columns=(*schema.columns, *excluded.values()))
+        builder = RequestBuilder(
+            self._dispatcher, replace(template, where=where, assignments=assignments), widened
+        )
+        update, numbers = structs.replace(builder.request(values), schema=schema), np.array(rows, np.int64)
+        keys = ListedRows(self._dispatcher, schema, self._key, list(map(listed, self._key)), False)
+        return keys.joined(update, {each.id: listed(name) for name, each in excluded.items()})
 
     def _matches(self, cells: Mapping[str, Expr]) -> Expr:
         """Return the predicate of the rows that have the key of one proposed row."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -73,12 +74,17 @@ class ListedRows:
         numbered = self._request(request, [*self._refs, OCCURRENCE], self._identity, assigned)
         return replace(of_first, numbered=numbered)
 
+    def joined(self, request: Request, columns: Mapping[int, Column]) -> Request:
+        """Restrict a write whose terms use further `columns`, by id, which have a value for each row."""
+        return self._request(request, self._refs, self._identity, (), columns)
+
     def _request(
         self,
         request: Request,
         refs: Sequence[ColumnRef],
         identity: Sequence[Column],
         assigned: Sequence[Column],
+        joined: Mapping[int, Column] | None = None,
     ) -> Request:
         """Return the write of the rows whose columns `refs` have the values of `identity`."""
         schema, seed = self._schema, self._seed
@@ -89,11 +95,22 @@ class ListedRows:
             return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
 
         hashed = Apply("hash_row", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
+        all_keys = cache(lambda: parameter(tuple(hashes.tolist()), DataType.INT64))
+
+        def looked_up(column: Column) -> Term:
+            if column.valid is None:
+                keys = all_keys()
+            else:  # A key that is not listed yields NULL.
+                keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
+            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
+            return Apply(LOOKUP, (hashed, keys, known), column.type)
+
+        lookups = {key: looked_up(column) for key, column in (joined or {}).items()}
         where: Term | None
         if not len(hashes):
             where = parameter(False, DataType.BOOL)
         elif self._has_key:
-            keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
+            keys = list(zip(*(hashable(each.to_list()) for each in identity), strict=True))
             where, listed = TableLayout(schema).key_predicate(keys, seed)
             assert where is not None
             where = shifted(where, len(parameters))
@@ -101,19 +118,12 @@ class ListedRows:
         else:
             where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
         if request.shape.where is not None:
-            where = condition("and", request.shape.where, where)
-        assignments, all_keys = list(request.shape.assignments), None
+            where = condition("and", _substituted(request.shape.where, lookups), where)
+        assignments = [Assignment(x.column, _substituted(x.term, lookups)) for x in request.shape.assignments]
         if OCCURRENCE in refs:
             assignments = [Assignment(x.column, drawn_separately(x.term)) for x in assignments]
         for at, column in enumerate(assigned):
-            # A key that is not listed yields NULL.
-            if column.valid is None:
-                listed_keys = all_keys = all_keys or parameter(tuple(hashes.tolist()), DataType.INT64)
-            else:
-                listed_keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
-            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
-            term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
-            assignments[at] = Assignment(assignments[at].column, term)
+            assignments[at] = Assignment(assignments[at].column, looked_up(column))
         binder = Binder(schema, {})
         complete = with_generated_assignments(binder, schema, assignments, len(parameters))
         parameters += (slot.stored for slot in binder.slots)
@@ -122,6 +132,12 @@ class ListedRows:
         ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
         request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)
         return checked_size(request, self._bytes_max)
+
+
+def _substituted(term: Term, by_column: Mapping[int, Term]) -> Term:
+    if isinstance(term, Apply) and by_column:
+        return Apply(term.op, tuple(_substituted(each, by_column) for each in term.args), term.type)
+    return by_column.get(term.column, term) if isinstance(term, ColumnRef) else term
 
 
 def row_hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:

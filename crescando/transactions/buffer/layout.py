@@ -83,6 +83,8 @@ class TableLayout:
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
         self.key_indices = [schema.column_names.index(name) for name in schema.declared_key]
+        self.key_of = projector(self, self.key_indices)
+        """Returns a row's primary key."""
         self.identity = identity_columns(schema)
         self.placing_indices = frozenset(self.indices_of(schema.key_columns)).union(self.key_indices)
         """The columns that change only by deleting a row and inserting it again."""
@@ -154,10 +156,6 @@ class TableLayout:
             return bool(self.schema.referenced_by)
         return not self._constrained.isdisjoint([each.column for each in shape.assignments])
 
-    def key_of(self, row: Values) -> Values:
-        """Return a row's primary key."""
-        return hashable(map(row.__getitem__, self.key_indices))
-
     def identity_of(self, row: Values) -> Values:
         """Return the values that name a row's lock."""
         return self.key_of(row) or hashable(row)
@@ -170,10 +168,13 @@ class TableLayout:
         ]
         return {each: projector(self, self.indices_of(each)) for each in keys}
 
+    @cached_property
+    def _unique_values(self) -> Callable[[Values], Values]:
+        return projector(self, [*self.key_indices, *self.indices_of(chain.from_iterable(self.unique_keys))])
+
     def strength_of(self, before: Values | None, after: Values | None) -> LockStrength:
         """Return the lock that a change needs. It stops FOR KEY SHARE if it removes a unique value."""
-        keys = self.key_of, *self.unique_keys.values()
-        if after is None or (before and any(key(before) != key(after) for key in keys)):
+        if after is None or (before and self._unique_values(before) != self._unique_values(after)):
             return LockStrength.UPDATE
         return LockStrength.NO_KEY_UPDATE
 
@@ -200,7 +201,8 @@ class TableLayout:
         """
         last = self._last_named  # A statement asks several times in a row.
         if last[0] is not request:
-            last = self._last_named = request, self._named_keys(request)
+            n_keys_max = FEW if request.shape.kind is Kind.READ else WRITTEN_KEYS_MAX
+            last = self._last_named = request, self.listed_keys(request, n_keys_max)
         named: tuple[list[Values] | None, Term | None] = last[1]
         return named
 
@@ -216,19 +218,18 @@ class TableLayout:
             self._key_cache[id(shape)] = found
         return found[1:]
 
-    def _named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
+    def listed_keys(self, request: Request, n_keys_max: int) -> tuple[list[Values] | None, Term | None]:
+        """Like `named_keys`, for up to `n_keys_max` keys."""
         shape, values = request.shape, request.parameters
         constants, rest, plain = self.key_parameters(shape)
         if plain and None not in (key := tuple(map(values.__getitem__, plain))):
             return [key], rest
         lists = [values[each.index] if each.many else (values[each.index],) for each in constants]
-        n_keys_max = FEW if shape.kind is Kind.READ else WRITTEN_KEYS_MAX
         if not lists or math.prod(map(len, lists)) > n_keys_max or any(None in each for each in lists):
             return None, shape.where
         for index, (column, parameter) in enumerate(zip(self._key, constants, strict=True)):
-            if parameter.type is not column.type:
-                lists[index] = [key_constant(column.type, number_of(parameter.type, x)) for x in lists[index]]
-        return [key for key in dict.fromkeys(map(hashable, product(*lists))) if None not in key], rest
+            lists[index] = _key_values(column.type, parameter.type, lists[index])
+        return list(dict.fromkeys(product(*lists))), rest
 
     def equal_values(self, request: Request) -> dict[int, Any]:
         """Return, by index, the values that a request's predicate requires of some columns."""
@@ -396,6 +397,17 @@ def _is_key_value(column: ColumnRef, parameter: Parameter) -> bool:
     return is_same and not (parameter.many or column.type.is_float)
 
 
+def _key_values(kind: DataType, given: DataType, constants: Sequence[Any]) -> Sequence[Any]:
+    """Return those of some constants that a key column can have, as `hashable` physical values."""
+    is_same = given is kind
+    if not is_same and kind.is_integer and given.is_integer and constants:
+        is_same = None not in (key_constant(kind, min(constants)), key_constant(kind, max(constants)))
+    if not is_same:
+        converted = (key_constant(kind, number_of(given, each)) for each in constants)
+        constants = [each for each in converted if each is not None]
+    return hashable(constants) if kind.is_float else constants
+
+
 def _tests(op: str, columns: Sequence[ColumnRef]) -> list[Term]:
     """Compare each column with the parameter at its index."""
     return [condition(op, x, Parameter(at, literal_type(x.type), op == "in")) for at, x in enumerate(columns)]
@@ -407,7 +419,9 @@ def projector(layout: TableLayout, indices: Sequence[int] | ComputedKey) -> Call
         return indices.of_row
     if any(layout.types[index].is_float for index in indices):
         return lambda row: hashable(map(row.__getitem__, indices))
-    return itemgetter(*indices) if len(indices) > 1 else itemgetter(slice(indices[0], indices[0] + 1))
+    if len(indices) > 1:
+        return itemgetter(*indices)
+    return itemgetter(slice(indices[0], indices[0] + 1) if indices else slice(0))
 
 
 def inputs_of(parts: Parts) -> tuple[int, ...]:

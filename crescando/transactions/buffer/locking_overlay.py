@@ -7,7 +7,7 @@ these rows and the values that constraints have looked up, so a row that matches
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import Key
@@ -24,7 +24,7 @@ from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
-from crescando.transactions.buffer.layout import Name, TableLayout, Values
+from crescando.transactions.buffer.layout import WRITTEN_KEYS_MAX, Name, TableLayout, Values
 from crescando.transactions.buffer.lookups import Found, Lookup
 from crescando.transactions.buffer.overlay import (
     KeyedOverlay,
@@ -161,8 +161,10 @@ class LockingOverlay(KeyedOverlay):
         waits: bool = True,
     ) -> Steps[None]:
         """Lock rows or their absence, and fetch them. Unless it `waits`, it stops at the first busy one."""
-        locker, layout, unknown = self.locker, self.layout, []
-        listed = sorted(set(keys))  # One order avoids deadlocks between statements on several rows.
+        locker, layout, unknown = self.locker, self.layout, dict[Values, Name]()
+        listed = sorted(dict.fromkeys(keys))  # One order avoids deadlocks between statements on several rows.
+        if len(listed) > WRITTEN_KEYS_MAX and self._has_claimed(listed, strength):
+            return
         names = self._names(listed)
         strengths, passed_rows = list(map(locker.held.get, names)), {}
         if waits:
@@ -174,14 +176,23 @@ class LockingOverlay(KeyedOverlay):
                 self._tentative.append(TentativeLock((), key, name, before))
             if key in self._locked or key in self._rows:
                 continue
-            if (passed := passed_rows.get(name)) is not None and passed.layout is layout:
+            if passed_rows and (passed := passed_rows.get(name)) is not None and passed.layout is layout:
                 self._keep(key, name, passed.written.get(key, passed.found), passed.position)
             else:
-                unknown.append((key, name))
+                unknown[key] = name
         if unknown:
-            found = yield from self.look_up(self._by_key, [key for key, _ in unknown])
-            for key, name in unknown:
-                self._keep(key, name, found[key][0] if key in found else None, self.reads.position)
+            self._keep_all(unknown, (yield from self.look_up(self._by_key, list(unknown))))
+
+    def _keep_all(self, names: dict[Values, Name], found: Found) -> None:
+        """Like `_keep`, for the result of the latest lookup."""
+        layout, written = self.layout, self._rows
+        position = self.reads.position if self.has_stored_rows else NO_POSITION
+        stored = {key: found.get(key) or [] for key in names}
+        rows = [each[0] if each else None for each in stored.values()]
+        self._base.update(zip(names, rows, strict=True))
+        self.locker.remember_all(self._locked, stored)
+        kept = [LockedRow(layout, row, written, position) for row in rows]
+        self.locker.remember_all(self.locker.rows, dict(zip(names.values(), kept, strict=True)))
 
     def _keep(self, key: Values, name: Name, row: Values | None, position: int) -> None:
         if not self.has_stored_rows:
@@ -334,8 +345,12 @@ class LockingOverlay(KeyedOverlay):
 
     def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
         """See `Overlay.write`. The update and the insert of ON CONFLICT must find the same rows."""
-        if len(requests) > 1 and not all(each.shape.columns for each in requests):
-            yield from self.claim(key for each in requests for key, _ in self._insert_rows.get(id(each), ()))
+        if len(requests) > 1:
+            keys = [key for each in requests for key, _ in self._insert_rows.get(id(each), ())]
+            if not all(each.shape.columns for each in requests):
+                yield from self.claim(keys)
+            elif write_paths.is_large(len(keys)):  # Each part alone would be too small for a bulk of locks.
+                yield from self.claim(keys, waits=False)
         return (yield from super().write(requests, skips_duplicates))
 
     def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
@@ -349,6 +364,9 @@ class LockingOverlay(KeyedOverlay):
             self._is_replayable = False
             yield from self.claim(probed, strength)
             return where, (dict(self._current(probed)) | self._rows).items()
+        if keys is None and (held := self._held_keys(request, strength)) is not None:
+            self._is_replayable = False
+            return held[1], self._current(held[0])
         if keys is None:
             return request.shape.where, (yield from self._found(request, strength))
         if self.locker.is_central(self.layout.shared_id):  # Otherwise each row would count as contended.
@@ -375,6 +393,22 @@ class LockingOverlay(KeyedOverlay):
                 if keys and all(self.locker.held.get(name, -1) >= strength for name in self._names(keys)):
                     return keys
         return None
+
+    def _held_keys(self, request: Request, strength: LockStrength) -> tuple[list[Values], Term | None] | None:
+        """Like `TableLayout.named_keys`, for a long list of keys that it has all locked and read.
+
+        That is the case for the write of a join, a MERGE or ON CONFLICT, which then needs no search.
+        """
+        if len(self._locked) <= WRITTEN_KEYS_MAX:
+            return None
+        keys, where = self.layout.listed_keys(request, len(self._locked))
+        return (keys, where) if keys and self._has_claimed(keys, strength) else None
+
+    def _has_claimed(self, keys: Sequence[Values], strength: LockStrength) -> bool:
+        """Return whether `claim` would have no effect. An anticipation must see each request."""
+        if self.locker.requested is not None or not all(map(self._locked.__contains__, keys)):
+            return False
+        return min(map(self.locker.held.get, self._names(keys), repeat(-1)), default=strength) >= strength
 
     def _lacks_any(self, claimed: Iterable[Values]) -> bool:
         return any(row is None for _, row in self._current(claimed))
@@ -448,7 +482,7 @@ class LockingOverlay(KeyedOverlay):
         while keys:
             yield from self.claim(keys, strength)
             claimed.update(dict.fromkeys(keys))
-            expected = sorted(trail.follow(keys))
+            expected = sorted(trail.follow(keys)) if trail.commits else keys
             if self._lacks_any(each for each in expected if each in claimed):
                 expected = yield from self._keys(search)
             keys = [each for each in expected if each not in claimed]
@@ -474,7 +508,8 @@ class LockingOverlay(KeyedOverlay):
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         keys = [key for key, _ in self._insert_rows[id(request)]]
-        yield from self.claim_absent(keys) if request.shape.kind is Kind.INSERT else self.claim(keys)
+        if len(keys) <= WRITTEN_KEYS_MAX or not self._has_claimed(keys, LockStrength.NO_KEY_UPDATE):
+            yield from self.claim_absent(keys) if request.shape.kind is Kind.INSERT else self.claim(keys)
         return (yield from super()._insert(request, skips_duplicates))
 
     def claim_absent(self, keys: Sequence[Values]) -> Steps[None]:

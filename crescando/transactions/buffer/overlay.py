@@ -27,7 +27,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.engine import guard
 from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
+from crescando.engine.scalar.terms import compile_term, prepare_assignment, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import LargeResultError, read_failed, rows_rejected
 from crescando.engine.statement.shape import Kind, Shape, Term, with_options
@@ -606,9 +606,9 @@ class Overlay:
     def _changes(
         self, request: Request, indices: dict[int, int], matching: Iterable[tuple[Any, Values, Any]]
     ) -> list[tuple[Any, Values, Any]]:
-        columns = self.layout.schema.columns
+        columns, parameters = self.layout.schema.columns, request.parameters
         assignments = [
-            (indices[each.column], compile_term(each.term, indices, request.parameters), each.term.type)
+            (indices[each.column], prepare_assignment(columns[indices[each.column]], each.term, indices))
             for each in request.shape.assignments
         ]
         changes, is_growing = [], request.shape.computes_strings
@@ -617,11 +617,11 @@ class Overlay:
             after: Any = None if truth is True else truth
             if truth is True and assignments:
                 after = list(row)
-                for index, term, kind in assignments:
-                    after[index] = cast_for_column(columns[index], term(row), kind)
+                for index, assign in assignments:
+                    after[index] = assign(row, parameters)
                     if is_growing:
                         after[index] = self._growth.added(after[index], row[index])
-                after = smallest_cause(after) or tuple(after)
+                after = smallest_cause(after) if Cause in map(type, after) else tuple(after)
             changes.append((key, row, after))
         return changes
 
