@@ -1,7 +1,7 @@
 """Tie a transaction block to the thread or asyncio task that has begun it.
 
-BEGIN adds a mark to the caller's `contextvars` context. A caller owns the block if it has that mark and is the
-same thread or task. The mark also distinguishes the jobs of a pool that gives each its own context, as
+BEGIN adds a mark to the caller's `contextvars` context. A caller owns the block if it has that mark and is
+the same thread or task. The mark also distinguishes the jobs of a pool that gives each its own context, as
 `asyncio.to_thread` does. A caller that has only the mark was started by the owner.
 
 A notebook runs each cell in another task and context, so there the block belongs to the thread.

@@ -25,7 +25,14 @@ from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, LockSettings, Party, ViewPlanner
+from crescando.client.execution.dispatcher import (
+    Catalog,
+    Dispatcher,
+    LockSettings,
+    LockUse,
+    Party,
+    ViewPlanner,
+)
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.subsessions import (
@@ -51,7 +58,7 @@ from crescando.query.views import is_readable
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.registry import Choice
 from crescando.schema import DataType, Partition, TableSchema
-from crescando.session.executors import Executors
+from crescando.session.blocks import Blocks
 from crescando.transactions.atomic.order import SessionOrder
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import retrying, retrying_async
@@ -70,6 +77,7 @@ if TYPE_CHECKING:
     from crescando.client.write_batch import WriteBatch
     from crescando.expressions.binder.arguments import Columns, Where
     from crescando.query.description import Description
+    from crescando.session.executors import Executors
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
     from crescando.transactions.dispatcher import TransactionDispatcher
@@ -142,6 +150,7 @@ class Session:
         dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
         dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, is_readable)
+        dispatcher.lock_use = LockUse()
         self._open(dispatcher, name, atomic_statements)
 
     def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool) -> None:
@@ -151,8 +160,13 @@ class Session:
         self.name = name
         self._subsessions: set[Session] = set()
         self._visible = VisibleSchemas()
-        self._executors = Executors(dispatcher)
+        self._blocks = Blocks(dispatcher)
         self._on_close: Callable[[], None] | None = None
+
+    @property
+    def _executors(self) -> Executors:
+        """Those of the caller's next statement."""
+        return self._blocks.executors()
 
     def subsession(
         self,
@@ -202,7 +216,7 @@ class Session:
         dispatcher = kind(
             self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s), execution
         )
-        dispatcher.party = Party() if sequential else None
+        dispatcher.party, dispatcher.lock_use = Party() if sequential else None, self._dispatcher.lock_use
         opened = _Subsession(self, dispatcher, checked_atomic(atomic_statements))
         with self._dispatcher.lock:
             self._dispatcher.check_usable()
@@ -256,7 +270,8 @@ class Session:
         ----------
         text : str
             A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE. Between BEGIN
-            and COMMIT or ROLLBACK, all SQL statements of the session form one transaction.
+            and COMMIT or ROLLBACK, the SQL and the table API calls of the same thread or task form one
+            transaction, which takes row locks and is READ COMMITTED by default.
         params : sequence or mapping
             Values for ``?`` or ``$1``, or for ``:name``.
         timeout_s : float, optional
@@ -287,7 +302,7 @@ class Session:
         2
         [(1,)]
         """
-        result: SqlResult = self._executors.sql().run(text, params, timeout_s)
+        result: SqlResult = self._blocks.executors(text).sql().run(text, params, timeout_s)
         return result
 
     def stream(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> AnswerStream:
@@ -337,7 +352,7 @@ class Session:
         `planned_for`. The statement then runs only on exactly those. Otherwise it has no effect and raises
         `TableChangedError`, after which `schemas` has the new definitions.
         """
-        handle: SqlHandle = self._executors.sql().submit(text, params, planned_for)
+        handle: SqlHandle = self._blocks.executors(text).sql().submit(text, params, planned_for)
         return handle
 
     def sql_runner(self) -> SqlRunner:
@@ -345,7 +360,7 @@ class Session:
 
         It shares the transaction and the order of `sql_nowait`, and costs less per statement.
         """
-        return self._executors.require_core()
+        return self._blocks.own.require_core()
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected.
@@ -393,18 +408,18 @@ class Session:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
-        return self._executors.core is not None and self._executors.core.transaction is not None
+        """Whether the caller has opened a transaction with the SQL statement BEGIN, and not ended it."""
+        return self._blocks.transaction() is not None
 
     @property
     def current_transaction(self) -> SerializableTransaction | None:
-        """The transaction that the SQL statement BEGIN has opened, if any, for the use of its tables.
+        """The transaction that the caller has opened with BEGIN, if any, for use in any thread or task.
 
         Wait for the session's earlier statements before using it, and end it with SQL.
         """
         from crescando.session.interactive import SerializableTransaction
 
-        opened = None if self._executors.core is None else self._executors.core.transaction
+        opened = self._blocks.transaction()
         return None if opened is None else SerializableTransaction(opened, self.table)
 
     @property
@@ -413,8 +428,8 @@ class Session:
         return self._dispatcher.atomic_statements
 
     def _drain_sql(self, end_s: float) -> None:
-        if self._executors.core is not None:
-            self._executors.core.close(max(0.0, end_s - time.monotonic()))
+        for core in self._blocks.cores():
+            core.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
 
     def _close_subsessions(self, end_s: float) -> None:
@@ -437,11 +452,16 @@ class Session:
         from crescando.client.table import Table
 
         self._dispatcher.check_entry()
-        catalog = self._dispatcher.backend.catalog()
+        catalog = self._as_seen(self._dispatcher.backend.catalog())
         cached = catalog.get(name) or catalog.get(resolve_name(name, catalog, ignores_case=True))
         if cached is not None and _is_table(cached):
             return Table(self._dispatcher, cached.name)
         return self.table_nowait(name).result(timeout_s)
+
+    def _as_seen(self, catalog: Catalog) -> Catalog:
+        """Return the definitions of the caller's BEGIN if that has changed any, or else `catalog`."""
+        opened = None if self._dispatcher.find_block is None else self._blocks.transaction()
+        return catalog if opened is None or opened.draft is None else opened.catalog()
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:
         """Look up a table in the cluster's catalog and return a handle; see `table`."""
@@ -449,6 +469,7 @@ class Session:
         from crescando.client.table import Table
 
         def found(catalog: Catalog) -> Table:
+            catalog = self._as_seen(catalog)
             schema = catalog.get(resolve_name(name, catalog, ignores_case=True))
             if schema is None or not schema.is_listed:
                 raise UnknownTableError(name, _names(catalog, _is_table))
@@ -464,12 +485,14 @@ class Session:
 
     def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
         """Like `tables`, but return a handle."""
-        return self._fetch_catalog(lambda catalog: _names(catalog, _is_table), "the request to list tables")
+        return self._fetch_catalog(
+            lambda catalog: _names(self._as_seen(catalog), _is_table), "the request to list tables"
+        )
 
     def views(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """Return the names of all views, sorted."""
         handle = self._fetch_catalog(
-            lambda catalog: _names(catalog, lambda x: bool(x.view) and x.is_listed),
+            lambda catalog: _names(self._as_seen(catalog), lambda x: bool(x.view) and x.is_listed),
             "the request to list views",
         )
         names: tuple[str, ...] = handle.result(timeout_s)
@@ -482,8 +505,7 @@ class Session:
         has the definitions that the transaction sees. It may lack a change that another connection has just
         made; `schemas_nowait` does not. Other objects have entries too; see `TableSchema.kind`.
         """
-        core = self._executors.core
-        return self._visible.of((self._dispatcher if core is None else core.dispatcher).catalog())
+        return self._visible.of((self._blocks.transaction() or self._dispatcher).catalog())
 
     def placement_advice(self) -> list[Advice]:
         """Return the tables whose recent queries through this store would suit another partition key.
@@ -569,6 +591,7 @@ class Session:
         from crescando.client.table import Table
 
         self._dispatcher.check_entry()
+        self._dispatcher.refuse_in_block("create_table()", "CREATE TABLE")
         if isinstance(schema, str):
             if like is None:
                 raise SpecError("pass a TableSchema, or a name and like=frame")
@@ -609,6 +632,7 @@ class Session:
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_table`, but return a handle."""
         self._dispatcher.check_entry()
+        self._dispatcher.refuse_in_block("drop_table()", "DROP TABLE")
         backend = self._dispatcher.backend
         future = backend.drop_table(resolve_name(name, backend.catalog(), ignores_case=True))
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
@@ -627,6 +651,7 @@ class Session:
         from crescando.client.table import Table
 
         refuse_blocking()
+        self._dispatcher.refuse_in_block("rename_table()", "ALTER TABLE")
         old = self.table_nowait(old).result(timeout_s).name
         new = resolve_name(new, self._dispatcher.backend.catalog())
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
@@ -904,6 +929,7 @@ class Session:
         from crescando.client.bulk.replace_where import bind_replace_where
         from crescando.client.bulk.tickets import LEASE_S_DEFAULT, LoadTicket, make_begin
 
+        self._dispatcher.refuse_in_block("a bulk load", "Table.insert or INSERT")
         schema = self.table(table).schema
         if ignore_nulls and write != "upsert":
             raise StatementError(f"ignore_nulls applies only to write='upsert'; omit it for write={write!r}")
@@ -1137,11 +1163,18 @@ class Session:
             self._close(time.monotonic() + seconds)
 
         try:
+            self._roll_back_blocks()
             if timeout_s is None:
                 self._finish_writes(STALL_S)
         finally:
             run_procedure(close, must_finish=True)
             flush_logs()
+
+    def _roll_back_blocks(self) -> None:
+        """End the open transactions of BEGIN, for whose locks the pending writes may be waiting."""
+        self._blocks.roll_back()
+        for each in self._subsessions.copy():
+            each._roll_back_blocks()
 
     def _take_unread_error(self) -> Exception | None:
         return self._dispatcher.unread.take_error()
@@ -1192,8 +1225,8 @@ class Session:
     def _send_queued(self) -> None:
         for each in self._subsessions.copy():
             each._send_queued()
-        if self._executors.core is not None:
-            self._executors.core.wait_for_queue(None)
+        for core in self._blocks.cores():
+            core.wait_for_queue(None)
         self._dispatcher.order.drain(None)
 
     @property
@@ -1371,7 +1404,7 @@ class Store[C](Session):
                     atomic_statements=is_atomic,
                     read_only=self._dispatcher.is_read_only,
                 )
-                found._dispatcher.owner = self
+                found._dispatcher.owner, found._dispatcher.lock_use = self, self._dispatcher.lock_use
                 found._on_close = partial(self._forget, name, found)
             elif atomic_statements is not None and found.atomic_statements != is_atomic:
                 raise SpecError(
@@ -1385,6 +1418,11 @@ class Store[C](Session):
         with self._sessions_lock:
             if self._sessions.get(name) is session:
                 del self._sessions[name]
+
+    def _roll_back_blocks(self) -> None:
+        super()._roll_back_blocks()
+        for session in self._sessions.copy().values():
+            session._roll_back_blocks()
 
     def _finish_writes(self, stall_s: float) -> None:
         super()._finish_writes(stall_s)

@@ -355,7 +355,7 @@ class StatementLocks(LargeLocks):
 
     def __init__(self, session: Dispatcher) -> None:
         holder = None
-        if session.locking.is_default:
+        if session.observes_locks:
             holder = Locker(LockTable.of(session), session.locking, session.party)
         super().__init__(session.unordered, holder)
 
