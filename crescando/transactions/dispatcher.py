@@ -730,6 +730,10 @@ class TransactionDispatcher(Dispatcher):
 
         return fence_attempt(self._work, retry.begin_fenced(), retry.limit_s)
 
+    def abort(self, error: ConflictError) -> None:
+        """End an attempt, so that its retry begins another."""
+        self._work.abort(error)
+
     @property
     def used_tables(self) -> list[str]:
         """The names of the tables that it has read or written."""

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
-from crescando.client.execution.batches import statements_of, writes_of
+from crescando.client.execution.batches import combine_writes, statements_of, writes_of
 from crescando.client.execution.claims import identities_of, logged_keys
 from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
@@ -46,7 +46,7 @@ from crescando.transactions.buffer.row_statements import ByKey, row_statement
 from crescando.transactions.commit.certification import validate_read_only
 from crescando.transactions.locks.locking_reads import read_locked
 from crescando.transactions.locks.table_locks import LockMode
-from crescando.transactions.versions import bound_to, is_equivalent
+from crescando.transactions.versions import bound_to, following_locks, is_equivalent
 from crescando.transactions.workspace import Workspace, schema_conflict
 from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
@@ -250,7 +250,7 @@ class StatementRunner:
                     break
                 yield from self._work.table_locks.await_writable(current)
                 catalog = self._work.catalog()
-            rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
+            rebound = _rebound(parts, sources, inputs, catalog)
             parts = [writes_of(request) for request, _ in rebound]
             try:
                 outcomes = yield from run(None, parts, sources, is_recorded)
@@ -590,6 +590,15 @@ class StatementRunner:
         for overlay in marks:
             overlay.is_used = True
         return [None]
+
+
+def _rebound(
+    parts: list[list[Request]], sources: Sequence[Rebindable], inputs: Sequence[Any], catalog: Catalog
+) -> list[tuple[Request, Any]]:
+    """Return the results of `Rebindable.rebind` for the parts of a statement."""
+    if len(parts) == 1 and (writes := following_locks(parts[0], sources, catalog)) is not None:
+        return [(writes[0] if len(writes) == 1 else combine_writes(writes), None)]
+    return [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
 
 
 def _can_load(insert: Request, source: Rebindable) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
+
 from msgspec.structs import replace
 
 from crescando.catalog.pending import is_anticipated
@@ -40,6 +42,30 @@ def bound_to(request: Request, table: TableSchema) -> Request:
     if (shape.table, shape.schema_version) == (table.id, table.version):
         return request
     return replace(request, shape=replace(shape, table=table.id, schema_version=table.version), schema=table)
+
+
+def following_locks(
+    requests: Sequence[Request], sources: Iterable[object], catalog: Mapping[str, TableSchema]
+) -> list[Request] | None:
+    """Return requests for a catalog in which only locks have changed their tables, or else None.
+
+    A statement that was planned again instead would lose its `Turn`.
+    """
+    if not all(getattr(each, "follows_locks", False) for each in sources):
+        return None
+    found = []
+    for each in requests:
+        if (
+            (old := each.schema) is None
+            or (new := catalog.get(old.name)) is None
+            or old.pending
+            or new.pending
+        ):
+            return None
+        if replace(new.unlocked(), version=old.version, has_rules=old.has_rules) != old.unlocked():
+            return None
+        found.append(bound_to(each, new))
+    return found
 
 
 def carry_over(overlay: Overlay, layout: TableLayout) -> None:

@@ -16,6 +16,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.engine.guard import unguarded
 from crescando.errors import (
+    ConflictError,
     StatementError,
     TableChangedError,
     TransactionTooLargeError,
@@ -97,6 +98,11 @@ class WritePlan(RequestPlan):
         self._stored: dict[str, tuple[int | str, DataType]] = {}
         self.prepare(context, write, terms := RequestTerms(write, results))
         self._failure = terms.failure
+
+    @property
+    def follows_locks(self) -> bool:
+        """Whether its requests stay valid after a lock of its table, because it has read nothing before."""
+        return self.is_immediate and self._results is None
 
     def prepare(self, context: PlanContext, write: Write, terms: RequestTerms) -> None:
         """Plan the operator."""
@@ -276,13 +282,22 @@ class WritePlan(RequestPlan):
 
     def _in_own_transaction(self, run: StatementRun, execute: Callable[[Self], WriteResult]) -> WriteResult:
         """Call `execute` with the current plan, while `run` is in a transaction. Retry after a conflict."""
-        home = run.dispatcher
+        home, is_outdated = run.dispatcher, False
 
         def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
-            run.dispatcher = dispatcher
+            nonlocal is_outdated
+            run.dispatcher, before = dispatcher, home.catalog()
             try:
                 with dispatcher.writing():
-                    result = execute(self.current(run))
+                    result = execute(
+                        self.rebound(run, dispatcher.catalog()) if is_outdated else self.current(run)
+                    )
+            except TableChangedError as error:
+                # After mere locks, it is repeated here, where it keeps its turn.
+                if is_outdated := bool(run.planned_for) and home.catalog() != before:
+                    follow_versions(run, home.catalog())
+                    dispatcher.abort(ConflictError(str(error)))
+                raise
             finally:
                 run.dispatcher = home
             run.check()

@@ -797,6 +797,12 @@ class AtomicWrite:
         yield (refreshed := self._dispatcher.backend.refresh_catalog())
         catalog = refreshed.result()
         if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
+            from crescando.transactions.versions import following_locks
+
+            if (writes := following_locks(self._writes, [self._source], catalog)) is not None:
+                yield from self._claims.settle(is_stored=False)
+                self._plan(completed(self._request, writes))
+                return True
             rebound, _ = self._source.rebind(self._inputs, catalog)
             yield from self._release()
             self._generation = Generation(
