@@ -29,7 +29,7 @@ from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatch
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import detached
-from crescando.client.execution.sql_types import JustFetched
+from crescando.client.execution.sql_types import Fetches, JustFetched
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait, within
@@ -610,6 +610,18 @@ class Executor:
         if isinstance(text, str):
             return self._translating(self).submit(text, params, planned_for)
         return self.submit(text, params, planned_for, may_skip_log=True, may_stream=may_stream)
+
+    def fetch(self, text: Source, params: Any, planned_for: PlannedFor | None, fetches: Fetches) -> Any:
+        """See `SqlRunner.fetch`."""
+        is_first = fetches.state is None and fetches.n_wanted > 0  # A query by key then needs no cursor.
+        if is_first and (handle := self.submit(text, params, planned_for, or_enqueue=False)) is not None:
+            return handle
+
+        def start(run: StatementRun) -> Any:
+            run.fetches = fetches
+            return self._retrying(text, run, partial(self._start, text, params, run))
+
+        return self._defer(self.dispatcher, self._queue, self._queued, start, planned_for)
 
     def anticipate(self, statements: Iterable[tuple[Source, Any, PlannedFor | None]]) -> int:
         """See `SqlRunner.anticipate`."""

@@ -25,6 +25,7 @@ from crescando.client.execution.subsessions import refuse_change
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.locks.held import held_by_others
 from crescando.client.locks.locker import Locker
 from crescando.common.clock import time
 from crescando.common.threads import Future
@@ -624,6 +625,15 @@ class TransactionDispatcher(Dispatcher):
         return self._enqueue_locking(
             [schema for schema, _ in tables], lock_rows(self._work, tables, rows, n_wanted, is_ordered)
         )
+
+    def find_held(
+        self, table: TableSchema, keys: Sequence[Values], strength: LockStrength
+    ) -> StatementFlight:
+        """Queue `held_by_others` for the rows with some identities."""
+        assert self._locker is not None
+        layout = layout_of(self._home, table)
+        names = layout.lock_names(layout.identity, keys)
+        return self._enqueue_locking([table], held_by_others(self._locker, names, strength))
 
     def lock_matching(
         self, schema: TableSchema, columns: Sequence[str], values: Sequence[Values], strength: LockStrength

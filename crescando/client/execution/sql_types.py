@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from crescando.client.data.answer import Answer
@@ -49,6 +50,25 @@ class SqlHandle(Protocol):
     def __await__(self) -> Generator[Any, None, SqlResult]: ...
 
 
+@dataclass(slots=True, eq=False)
+class Fetches:
+    """A cursor that locks its rows as they are fetched; see `SqlRunner.fetch`.
+
+    Attributes
+    ----------
+    n_wanted : int
+        The rows that the next statement should lock and return.
+    state : object
+        What the query keeps between its statements. It stays None if the first has returned the whole result.
+    has_ended : bool
+        Whether no further rows can follow.
+    """
+
+    n_wanted: int
+    state: object = None
+    has_ended: bool = False
+
+
 class SqlRunner(Protocol):
     """Runs the statements of a server's connection; see `Session.sql_runner`."""
 
@@ -65,6 +85,12 @@ class SqlRunner(Protocol):
         If it `may_stream`, the handle of a query can yield an `AnswerStream` instead of a large `Answer`. No
         other statement may then start until the handle has yielded its result.
         """
+        ...
+
+    def fetch(
+        self, text: Any, params: Any, planned_for: Mapping[str, TableSchema | None], fetches: Fetches
+    ) -> SqlHandle:
+        """Open or continue a query with a locking clause in the open transaction. The handle yields rows."""
         ...
 
     @property

@@ -15,6 +15,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
 from crescando.common.threads import Future, is_main_thread, new_mutex
+from crescando.engine.columns.sort_keys import Mask
 from crescando.errors import ConflictError
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.messages import Granted
@@ -123,6 +124,15 @@ class Waiter:
     table: TableSchema | None = None
 
 
+class RowKeys(Struct, frozen=True, array_like=True):
+    """Distinct rows that a transaction wants to lock with a `strength`, as the three parts of their names."""
+
+    table: int
+    ids: tuple[int, ...]
+    keys: list[Values]
+    strength: LockStrength
+
+
 class ImplicitLocks(Protocol):
     """The implicit locks of a `holder` in one table; see `transactions.locks.implicit`.
 
@@ -136,6 +146,9 @@ class ImplicitLocks(Protocol):
 
     def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
         """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`."""
+
+    def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
+        """Return for each row whether it is known to have a conflicting lock, which stays implicit."""
 
     def on_locked(self, name: Name) -> None:
         """Record that a transaction has taken a lock. The caller holds the mutex."""

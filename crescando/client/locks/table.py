@@ -21,6 +21,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.deadlocks import RUNNING, deadlock
 from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
+from crescando.client.locks.held import answer_for_held_rows
 from crescando.client.locks.listing import Listing
 from crescando.client.locks.questions import Questions
 from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
@@ -91,6 +92,7 @@ class LockTable(LockState):
         self._is_ticking = self._is_probing = False
         self._reported_s = 0.0
         answer_for_locks(self.questions)
+        answer_for_held_rows(self.questions)
         answer_for_fences(self.questions)
 
     @staticmethod

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
+from crescando.client.execution.sql_types import Fetches
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
@@ -53,6 +54,7 @@ class StatementRun:
         "_step",
         "dispatcher",
         "duckdb_workers",
+        "fetches",
         "is_atomic",
         "is_blocking",
         "is_ddl",
@@ -78,6 +80,8 @@ class StatementRun:
         """Whether the caller waits for the result, and receives no handle."""
         self.may_stream = False
         """Whether the caller accepts an `AnswerStream` for a result that is larger than a page."""
+        self.fetches: Fetches | None = None
+        """Set if the statement opens or continues a cursor."""
         self.may_write = True
         """False if the caller expects a query."""
         self.may_join = True

@@ -22,8 +22,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import Locks, in_parts, locks_of_others, only_locked
 from crescando.client.locks.locker import Locker
-from crescando.client.locks.state import Coverage
+from crescando.client.locks.state import Coverage, RowKeys
 from crescando.client.locks.table import LockTable
+from crescando.engine.columns.sort_keys import Mask
 from crescando.errors import ConflictError, ReadCancelledError, RefusedError
 from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged
@@ -32,6 +33,7 @@ from crescando.sql.tree import LockStrength
 from crescando.transactions.buffer.layout import Name, layout_of
 from crescando.transactions.buffer.overlay import are_same
 from crescando.transactions.locks.claims import Claim, NamedRows, RowClaim, ValueClaim
+from crescando.transactions.locks.held_rows import AskedRows
 
 EXAMINED_MAX = 1 << 20
 """How many names are remembered as examined."""
@@ -97,6 +99,12 @@ class TableClaims:
                 found[name] = self._layout.strength_of(before[0], after[0])
         return found
 
+    def held(self, rows: RowKeys, *, with_running: bool) -> Steps[Mask]:
+        """Like `strengths`, in bulk; see `AskedRows.held`."""
+        claims = [*(each.claim for each in self.kept), *(self.running if with_running else ())]
+        asked = AskedRows(self.session, self._layout, self.fork, rows)
+        return asked.held(claims, may_have_removed=self.may_have_removed)
+
     def has_written(self, names: Iterable[Name]) -> Steps[bool]:
         """Return whether a completed statement may have written one of some rows without changing it."""
         claims = [each.claim for each in self.kept if each.claim.strength > LockStrength.SHARE]
@@ -156,6 +164,10 @@ class ClaimedLocks:
             if names and not (yield from self.holder.receive_centrally(names, strength)):
                 return False
         return True
+
+    def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
+        """See `ImplicitLocks.holds`."""
+        return self._claims.held(rows, with_running=requester not in self._earlier)
 
     def on_locked(self, name: Name) -> None:
         """See `ImplicitLocks.on_locked`. The new holder can make the row match a running claim."""

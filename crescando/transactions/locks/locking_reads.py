@@ -110,7 +110,7 @@ def _available(
         skips = lock.wait != "nowait"
         taken = yield from locker.attempt(names, lock.strength, skips=skips, n_wanted=n_wanted, is_final=True)
         if len(taken) < n_wanted and not skips:
-            raise _not_available(schema)
+            raise not_available(schema)
         return taken
     chosen: list[int] = []
     for at, row in enumerate(parts):
@@ -129,13 +129,14 @@ def _is_available(
         schema, lock = tables[number]
         if not (yield from locker.attempt([name], lock.strength, is_final=lock.wait == "nowait")):
             if lock.wait == "nowait":
-                raise _not_available(schema)
+                raise not_available(schema)
             locker.revert(mark)
             return False
     return True
 
 
-def _not_available(table: TableSchema) -> LockNotAvailableError:
+def not_available(table: TableSchema) -> LockNotAvailableError:
+    """Return the error of NOWAIT."""
     return LockNotAvailableError(f'could not obtain lock on row in relation "{table.name}"')
 
 

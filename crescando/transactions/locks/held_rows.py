@@ -1,0 +1,126 @@
+"""Test many rows at once against the implicit locks of a large write; see `client.locks.held`.
+
+Storage evaluates the predicates, and returns hashes instead of rows. A row is left out if its lock depends on
+its values, as when an update has changed a unique key and the requester wants only FOR KEY SHARE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.key_changes import Hashes, positions_in
+from crescando.client.locks.state import RowKeys
+from crescando.engine.columns.sort_keys import Mask
+from crescando.engine.expressions.row_hash import hash_each
+from crescando.engine.statement.shape import Apply, Kind, Parameter, Projection, Term
+from crescando.errors import CrescandoError
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.schema import DataType
+from crescando.sql.tree import LockStrength
+from crescando.transactions.buffer.layout import TableLayout, Values, condition, conjunction, shifted
+from crescando.transactions.buffer.reads import ReadSet
+from crescando.transactions.commit.passage import on_fork
+from crescando.transactions.locks.claims import Claim, RowClaim, ValueClaim
+from crescando.transactions.sender import Sender
+from crescando.types import FULL_RING
+
+
+class AskedRows:
+    """The `rows` that a requester wants, in a table that the holder may have forked."""
+
+    def __init__(self, session: Dispatcher, layout: TableLayout, fork: int | None, rows: RowKeys) -> None:
+        self._sender, self._layout, self._fork, self._rows = Sender(session), layout, fork, rows
+        self._seed, self._indices = self._sender.seed(), [layout.indices[each] for each in rows.ids]
+        self._weakest = LockStrength.UPDATE - rows.strength
+
+    def held(self, claims: Iterable[Claim], *, may_have_removed: bool) -> Steps[Mask]:
+        """Return for each whether the fork or a claim gives it a conflicting lock."""
+        is_held = np.zeros(len(self._rows.keys), np.bool_)
+        if self._fork is not None:
+            with suppress(CrescandoError):  # The fork may have ended.
+                is_held |= yield from self._differing(may_have_removed=may_have_removed)
+        for claim in claims:
+            if claim.strength < self._weakest or is_held.all():
+                continue
+            if isinstance(claim, ValueClaim):
+                is_held |= self._listed(claim)
+            elif claim.write is not None:
+                with suppress(CrescandoError):  # Its expressions can fail on a later version of a row.
+                    is_held |= yield from self._matching(claim, claim.write)
+        return is_held
+
+    def _differing(self, *, may_have_removed: bool) -> Steps[Mask]:
+        read = self._read((), (), self._layout.refs)
+        stored, forked = yield from ReadSet.run_unrecorded(self._sender, [read, self._current(read)])
+        if self._weakest <= LockStrength.NO_KEY_UPDATE:
+            at = 1
+        elif self._layout.key_indices or may_have_removed:
+            at = 0  # Only a removed row has the strongest lock.
+        else:
+            return np.zeros(len(self._rows.keys), np.bool_)
+        is_changed = ~np.isin(_column(stored, at), _column(forked, at))
+        return self._among(_column(stored, 0)[is_changed])
+
+    def _listed(self, claim: ValueClaim) -> Mask:
+        keys = self._rows.keys
+        if claim.ids != self._rows.ids or claim.spares_existing:
+            return np.zeros(len(keys), np.bool_)
+        if list(claim.order) != sorted(claim.order):
+            keys = [tuple([key[at] for at in claim.order]) for key in keys]
+        return positions_in(claim.hashes, _hashes(claim.seed, keys)) >= 0
+
+    def _matching(self, claim: RowClaim, write: Request) -> Steps[Mask]:
+        shape, layout = write.shape, self._layout
+        tests = [] if shape.where is None else [shape.where]
+        if claim.is_narrowed:
+            if not shape.assignments:
+                return np.zeros(len(self._rows.keys), np.bool_)
+            before = [layout.refs[layout.indices[each.column]] for each in shape.assignments]
+            after, at = [each.term for each in shape.assignments], len(write.parameters)
+            tests.append(condition("=", _hashed(at, before), _hashed(at, after)))
+        read = self._current(self._read(tests, tuple(write.parameters), ()))
+        (matching,) = yield from ReadSet.run_unrecorded(self._sender, [read])
+        return self._among(_column(matching, 0))
+
+    def _read(self, tests: Sequence[Term], parameters: Values, compared: Sequence[Term]) -> Request:
+        """Return a read of the hashes of each key and of some columns. The seed follows the `parameters`."""
+        layout, keys, at = self._layout, self._rows.keys, len(parameters)
+        if layout.key_indices:
+            listed, values = layout.among(self._indices, list(zip(*keys, strict=True)), self._seed)
+        else:
+            names = [layout.schema.column_names[each] for each in self._indices]
+            listed, values = layout.among_rows(keys, self._seed, names)
+        assert listed is not None
+        outputs = [Projection("key", _hashed(at, [layout.refs[each] for each in self._indices]))]
+        outputs += [Projection("row", _hashed(at, compared))] if compared else []
+        where = conjunction((shifted(listed, at + 1), *tests))
+        # Each fence is a new version, so the read is valid for all that have its columns.
+        shape = replace(
+            layout.shape(Kind.READ, where, projections=tuple(outputs)), table=layout.shared_id, names=0
+        )
+        return Request(shape, (*parameters, self._seed, *values), (FULL_RING,), schema=layout.schema)
+
+    def _current(self, read: Request) -> Request:
+        return read if self._fork is None else on_fork(read, self._fork)
+
+    def _among(self, hashes: Hashes) -> Mask:
+        return np.isin(_hashes(self._seed, self._rows.keys), hashes)
+
+
+def _hashed(seed_index: int, terms: Sequence[Term]) -> Term:
+    return Apply("hash_row", (Parameter(seed_index, DataType.INT64), *terms), DataType.INT64)
+
+
+def _hashes(seed: int, keys: Sequence[Values]) -> Hashes:
+    return np.array(hash_each(seed, keys), np.int64).view(np.uint64)
+
+
+def _column(outcome: ReadOutcome, at: int) -> Hashes:
+    parts = [page.columns[at].values.astype(np.int64) for page in outcome.pages]
+    return np.concatenate([np.zeros(0, np.int64), *parts]).view(np.uint64)
