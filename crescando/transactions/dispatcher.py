@@ -29,7 +29,7 @@ from crescando.client.locks.held import held_by_others
 from crescando.client.locks.locker import Locker
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -73,6 +73,9 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
+_PRECEDES_WRITE = "precedes a write"
+"""In the statement cache, marks the first query of a transaction that has then written."""
+
 
 class TransactionDispatcher(Dispatcher):
     """A dispatcher that records reads and buffers writes until the commit.
@@ -81,7 +84,8 @@ class TransactionDispatcher(Dispatcher):
     function; it raises `DeadlineError` after the deadline.
 
     `mode` decides what the reads see. If the store cannot serve snapshots, or after DDL on a shared table,
-    a transaction that would read one continues as if it had named no level.
+    a transaction that would read one continues as if it had named no level. Without a level, one that is not
+    retried reads a snapshot from its first query to its first write; see `_begin_queries`.
     """
 
     is_transaction = True
@@ -90,6 +94,8 @@ class TransactionDispatcher(Dispatcher):
     _savepoints: Savepoints | None = None
     _sole_reader: object = None
     """The `READER` of the latest `mark_reads`, until a statement begins in another context."""
+    _first_query: Shape | bool = False
+    """While it reads a snapshot that its first write leaves, the shape of its first query, or else True."""
     draft: Draft | None = None
     """Set at its first DDL that rolls back."""
     on_end: Callable[[], None] | None = None
@@ -345,6 +351,33 @@ class TransactionDispatcher(Dispatcher):
             refuse_change()
         if self.mode.is_read_only:
             raise ReadOnlyError("the transaction is read-only; begin one without READ ONLY to write")
+        if self._first_query is not False:
+            self._end_queries()
+
+    def _begin_queries(self, shape: Shape | None) -> None:
+        """Request a snapshot at a first query, so that the transaction cannot conflict if it only reads.
+
+        A snapshot doubles the cost of a short transaction. It is therefore omitted for a query that an
+        earlier transaction has begun with and then written, until such a transaction commits without a write.
+        """
+        if self.mode != DEFAULT_MODE or self.is_retried or self._work.n_writing or self.draft is not None:
+            return
+        self._first_query = shape or True
+        self._work.needs_snapshot = shape is None or (_PRECEDES_WRITE, id(shape)) not in self.statements
+
+    def _end_queries(self) -> None:
+        """Let the first write and all later statements see the latest commits, which avoids conflicts."""
+        work, shape, self._first_query = self._work, self._first_query, False
+        if shape is not True and (key := (_PRECEDES_WRITE, id(shape))) not in self.statements:
+            self._home.cache(key, shape)
+
+        def steps() -> Steps[list[Any]]:
+            work.needs_snapshot = False
+            yield from leave_snapshot(self._sender, list(work.overlays.values()))
+            return [None]
+
+        if work.needs_snapshot or self._sender.snapshot is not None:
+            self._queue.append(QueuedStatement(steps(), False))
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -410,6 +443,8 @@ class TransactionDispatcher(Dispatcher):
 
     def _begin_own_read(self, schemas: Collection[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
         self.check_usable()
+        if not self._has_begun:
+            self._begin_queries(None)
         self._has_begun = True
         work, tables = self._work, [each.name for each in schemas]
         if work.needs_snapshot or self._queue or work.is_busy or (self._locker and self._locker.lenders):
@@ -513,11 +548,15 @@ class TransactionDispatcher(Dispatcher):
         is_write = parts[0][0].shape.kind is not Kind.READ
         if is_write:
             self.check_writable()
+        elif not self._has_begun:
+            self._begin_queries(parts[0][0].shape)
         with self.lock:
             self.has_written |= is_write
             is_recorded, repeats = self._begin_statement(is_write)
             # The lookups of queued statements run ahead, unless the snapshot for them is still to come.
-            is_ready = is_recorded and not self.mode.reads_snapshot
+            is_ready = is_recorded and not (
+                self.mode.reads_snapshot or self._work.needs_snapshot or self._sender.snapshot
+            )
             is_ready = is_ready and not (
                 is_write and (has_identities(parts) or write_paths.is_large_insert(parts))
             )
@@ -557,6 +596,8 @@ class TransactionDispatcher(Dispatcher):
     def send_together(self, requests: Sequence[Request]) -> OperationFuture:
         """Queue reads of any tables as one statement that sees a single state."""
         self.check_usable()
+        if not self._has_begun:
+            self._begin_queries(requests[0].shape)
         with self.lock:
             is_recorded, repeats = self._begin_statement(False)
             steps = self._runner.statement(self._runner.read_together(requests, is_recorded), repeats)
@@ -887,6 +928,8 @@ class TransactionDispatcher(Dispatcher):
             yield from self.verify_steps()
             raise
         self._is_ended = True
+        if self._first_query is not False:
+            self.statements.pop((_PRECEDES_WRITE, id(self._first_query)), None)
         position = yield from self._complete()
         self._work.setting_undo.clear()
         return position
