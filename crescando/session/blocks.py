@@ -29,6 +29,7 @@ from crescando.session.executors import Executors
 from crescando.transactions.atomic.order import SessionOrder
 
 if TYPE_CHECKING:
+    from crescando.locking.queues import Wait
     from crescando.query.executor import Executor
     from crescando.transactions.dispatcher import TransactionDispatcher
     from crescando.transactions.mode import Mode
@@ -135,11 +136,17 @@ class Blocks:
             self._blocks[key] = _Block(executors, transaction, owner)
         transaction.on_end = partial(self._end, key)
         if session.lock_use is not None:
-            session.lock_use.blocks.add(key)
+            session.lock_use.blocks[key] = partial(self._needs_thread, key)
+
+    def _needs_thread(self, key: int, thread: int, wait: Wait) -> bool:
+        """See `LockUse.blocks`. Any thread can end the block of a subsession."""
+        if (block := self._blocks.get(key)) is None:
+            return False
+        return block.is_open and block.owner.runs_in(thread) and block.transaction.is_awaited_by(wait)
 
     def _end(self, key: int) -> None:
         if self._session.lock_use is not None:
-            self._session.lock_use.blocks.discard(key)
+            self._session.lock_use.blocks.pop(key, None)
         if (block := self._blocks.get(key)) is not None:
             block.owner.release()
             block.ended.set_result(None)

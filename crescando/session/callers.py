@@ -75,6 +75,11 @@ class Ownership:
         task = _current_task()
         return task is self._task if self._task is not None else task is None or _is_cell(task)
 
+    def runs_in(self, thread: int) -> bool:
+        """Return whether the owner is alive, and cannot continue while a thread is blocked."""
+        is_alive = self._life() is not None and self._mark() is not None
+        return thread == self._thread and is_alive and not (self._task is not None and self._task.done())
+
     def release(self) -> None:
         """Record the end of the block; any thread may call this."""
         if (mark := self._mark()) is not None:

@@ -68,6 +68,7 @@ from crescando.transactions.starvation import Retry
 from crescando.transactions.workspace import Workspace
 
 if TYPE_CHECKING:
+    from crescando.locking.queues import Wait
     from crescando.transactions.drafts.draft import Draft
     from crescando.transactions.forks.statement import ForkedChange
 
@@ -160,6 +161,10 @@ class TransactionDispatcher(Dispatcher):
     def table_locks(self) -> TableLocks:
         """The transaction's table locks."""
         return self._work.table_locks
+
+    def is_awaited_by(self, wait: Wait) -> bool:
+        """Return whether one of its locks stops the wait of another transaction or write."""
+        return self._locker is not None and self._locker.table.is_blocked_by(wait, self._locker.party)
 
     def statement_locks(self) -> TableLocks:
         """Return further table locks on behalf of the transaction, which the caller must close."""

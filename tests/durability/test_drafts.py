@@ -175,7 +175,8 @@ def test_the_locks_of_a_commit_with_ddl_abort_only_a_writer_of_the_same_row(key)
             "BEGIN ISOLATION LEVEL READ COMMITTED",
             f"UPDATE t SET n = n + 10 WHERE k = {key} RETURNING n",
         )
-        run(store, "BEGIN", "CREATE TABLE u (k int)", "UPDATE t SET n = 1 WHERE k = 1", "COMMIT")
+        with store.begin() as unlocked:
+            run(unlocked, "CREATE TABLE u (k int)", "UPDATE t SET n = 1 WHERE k = 1")
         with pytest.raises(ConflictError) if key == 1 else nullcontext():
             other.sql("COMMIT")
         assert store.sql("SELECT n FROM t ORDER BY k").rows() == [(1,), (10 * (key - 1),)]
@@ -183,16 +184,11 @@ def test_the_locks_of_a_commit_with_ddl_abort_only_a_writer_of_the_same_row(key)
 
 def test_a_changed_read_aborts_a_commit_with_ddl():
     with opened(storages=2) as store:
-        run(
-            store,
-            "CREATE TABLE t (k int PRIMARY KEY)",
-            "BEGIN",
-            "CREATE TABLE u (k int)",
-            "INSERT INTO t VALUES (1), (2)",
-        )
+        store.sql("CREATE TABLE t (k int PRIMARY KEY)")
+        run(transaction := store.begin(), "CREATE TABLE u (k int)", "INSERT INTO t VALUES (1), (2)")
         store.session("other").sql("INSERT INTO t VALUES (2)")
         with pytest.raises(ConflictError):
-            store.sql("COMMIT")
+            transaction.commit()
         assert (store.sql("DELETE FROM t RETURNING k").rows(), list(store.tables())) == ([(2,)], ["t"])
 
 

@@ -181,13 +181,12 @@ def test_a_failed_change_of_type_names_the_column_and_the_value(store):
 def test_a_transaction_conflicts_with_a_change_but_not_with_a_lock(store, last, limit):
     store.sql("CREATE TABLE t (k int PRIMARY KEY, n int)")
     store.sql("INSERT INTO t VALUES (1, 1)")
-    session = store.session("other")
-    session.sql("BEGIN")
+    session = store.session("other").begin()
     session.sql("UPDATE t SET n = 2")
     with suppress(errors.ConstraintError):
         store.sql(f"ALTER TABLE t ADD CHECK (n < {limit})")
 
     conflict = pytest.raises(errors.ConflictError, match="table 't', which the transaction uses, was altered")
     with conflict if limit else nullcontext():
-        list(map(session.sql, dict.fromkeys((last, "COMMIT"))))
+        session.commit() if last == "COMMIT" else (session.sql(last), session.commit())
     assert (store.sql("SELECT n FROM t").rows() == [(1,)]) == bool(limit)

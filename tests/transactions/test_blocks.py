@@ -9,7 +9,7 @@ import pytest
 
 import crescando
 from crescando.client.locks.table import LockTable
-from crescando.errors import LockNotAvailableError, RowsRejectedError, StatementError
+from crescando.errors import DeadlockError, LockNotAvailableError, RowsRejectedError, StatementError
 from tests.nodes.clusters import until
 
 ADD = "UPDATE t SET n = n + ? WHERE id = ?"
@@ -75,6 +75,23 @@ def test_a_waiting_statement_does_not_stop_the_other_threads(store, pool):
     store.sql("ROLLBACK")
     written.result()
     assert rows(store) == [(1, 10), (2, 5)]
+
+
+@pytest.mark.parametrize(
+    "statements", [[ADD], ["BEGIN", ADD], ["UPDATE t SET n = u.n + ? FROM t u WHERE t.id = ? AND u.id = 2"]]
+)
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_thread_does_not_wait_for_its_own_block(store, statements, is_named):
+    other = store.session("other") if is_named else store.subsession()
+    store.sql("BEGIN")
+    store.sql(ADD, (1, 1))
+    *before, write = statements
+    list(map(other.sql, before))
+    other.sql(write, (0, 2))
+    with pytest.raises(DeadlockError, match="this thread has opened with BEGIN"):
+        other.sql(write, (10, 1))
+    store.sql("COMMIT")
+    assert rows(store) == [(1, 1), (2, 0)]
 
 
 def test_pipelined_writes_keep_their_order_behind_a_lock(store, pool):

@@ -65,6 +65,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.locking.queues import Party as Party
+from crescando.locking.queues import Wait
 from crescando.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
@@ -149,8 +150,9 @@ class LockUse:
 
     Attributes
     ----------
-    blocks : set
-        The open transactions that BEGIN has started in those sessions.
+    blocks : dict
+        The open transactions that BEGIN has started in those sessions. Each has a function that returns
+        whether only a given thread can release its lock for a wait.
     is_observed : bool
         Whether a write has met one.
     """
@@ -158,7 +160,7 @@ class LockUse:
     __slots__ = ("blocks", "is_observed")
 
     def __init__(self) -> None:
-        self.blocks: set[Hashable] = set()
+        self.blocks: dict[int, Callable[[int, Wait], bool]] = {}
         self.is_observed = False
 
     def must_observe(self) -> bool:
@@ -166,6 +168,10 @@ class LockUse:
         if self.blocks:
             self.is_observed = True
         return self.is_observed
+
+    def awaits_thread(self, thread: int, wait: Wait) -> bool:
+        """Return whether a wait cannot end while a thread is blocked."""
+        return any(needs(thread, wait) for needs in self.blocks.copy().values())
 
 
 class PrivateTables(Protocol):

@@ -18,7 +18,7 @@ from typing import Any, cast
 
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.deadlocks import RUNNING, deadlock
+from crescando.client.locks.deadlocks import RUNNING, deadlock, self_deadlock
 from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.held import answer_for_held_rows
@@ -38,8 +38,8 @@ from crescando.locking.messages import (
     Space,
     TableState,
 )
-from crescando.locking.modes import LockMode
-from crescando.locking.queues import ADVISORY, LoggedWait, Party, Wait, activity_of
+from crescando.locking.modes import LockMode, LockStrength
+from crescando.locking.queues import ADVISORY, LoggedWait, NameWait, Party, TableWait, Wait, activity_of
 from crescando.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
 
@@ -178,6 +178,8 @@ class LockTable(LockState):
         queues = self.queues
         if not isinstance(request, Trial):
             request.statement = RUNNING.statement
+            if RUNNING.awaits_caller is not None and RUNNING.awaits_caller(request):
+                raise self_deadlock()
             if own := queues.own_blockers(request):
                 cycle = map(activity_of, queues.cycle_through(request))
                 raise deadlock(cycle, is_lasting=any(each.is_lasting for each in own))
@@ -210,6 +212,23 @@ class LockTable(LockState):
         if is_open and error is not None:
             fail(request.context.done, error)
         self.wake()
+
+    def is_blocked_by(self, wait: Wait, party: Party) -> bool:
+        """Return whether a party of this client has a lock that stops a wait, which may be of another client.
+
+        It takes no mutex, since the caller holds that of the other client.
+        """
+        queues = self.queues
+        holders: Iterable[Holder] = ()
+        if isinstance(wait, NameWait):
+            weakest = LockStrength.UPDATE - wait.strength
+            holders = (x for x, held in queues.holders.get(wait.name, {}).copy().items() if held >= weakest)
+        elif isinstance(wait, TableWait):
+            modes = queues.table_holders.get(wait.table, {})
+            holders = (x for mode in wait.mode.conflicts for x in list(modes.get(mode, ())))
+        elif isinstance(wait.lock, TableState):
+            holders = (x for x, tables in self.logging.copy().items() if wait.lock.table in tables)
+        return party is not wait.holder.party and any(each.party is party for each in holders)
 
     def watch(self, table: TableSchema, timeout_s: float) -> LoggedWait:
         """Begin a wait for a change of a table's lock in the Config, for a caller that holds no locks."""

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
+from threading import get_ident
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
+from crescando.client.locks.deadlocks import for_caller
 from crescando.common.signals import refuse_blocking
 from crescando.errors import (
     PostgresError,
@@ -166,7 +168,7 @@ class PostgresExecutor:
 
     def __init__(self, executor: Executor) -> None:
         self._executor, self._home = executor, executor.dispatcher.home
-        shared = executor.dispatcher.root.shared
+        shared, self._lock_use = executor.dispatcher.root.shared, executor.dispatcher.root.lock_use
         self._translations: _Translations = shared.get("postgres") or shared.setdefault(
             "postgres", _Translations()
         )
@@ -206,6 +208,9 @@ class PostgresExecutor:
         """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
         self._keep_order()
         try:
+            if (use := self._lock_use) is not None and use.blocks:
+                awaits_caller = partial(use.awaits_thread, get_ident())
+                return for_caller(awaits_caller, self._run, text, params, timeout_s, may_stream, may_write)
             return self._run(text, params, timeout_s, may_stream, may_write)
         except PostgresError as error:
             raise self._classified(error, text) from None

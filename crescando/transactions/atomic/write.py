@@ -41,7 +41,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
-from crescando.client.locks.deadlocks import LastingDeadlockError
+from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
 from crescando.common.threads import Future
@@ -244,6 +244,7 @@ class AtomicWrite:
         self._transaction: TransactionDispatcher | None = None
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._generation = generation
+        self._awaits_caller = RUNNING.awaits_caller
         self._clock = CLOCK.get()  # Its steps can evaluate defaults, and run in another thread.
         self._returns: list[Promise[None]] = []
         self._plan(request)
@@ -523,7 +524,7 @@ class AtomicWrite:
         with closing(steps):
             while True:
                 try:
-                    awaited = self._clock.run(next, steps)
+                    awaited = for_caller(self._awaits_caller, self._clock.run, next, steps)
                 except StopIteration as stop:
                     return cast("_T", stop.value)
                 if not (has_effect or awaited.done()):

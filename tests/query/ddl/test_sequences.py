@@ -175,12 +175,12 @@ USERS = [
 @pytest.mark.parametrize("change", ["DROP SEQUENCE q", "ALTER SEQUENCE q RENAME TO r"])
 def test_a_commit_needs_the_sequences_of_its_definitions(store, user, change):
     run(store, "CREATE SEQUENCE q")
-    with store.subsession() as own:
-        own.sql("BEGIN")
+    with store.subsession() as session:
+        own = session.begin()
         own.sql(user)
         run(store, change)
         with pytest.raises(errors.CrescandoError) as caught:
-            own.sql("COMMIT")
+            own.commit()
     assert caught.value.sqlstate == "40001"
     assert "d" not in store.tables()
     assert run(store, "INSERT INTO a DEFAULT VALUES RETURNING x") == [(None,)]
@@ -205,12 +205,12 @@ def test_a_permanent_object_cannot_use_a_temporary_sequence(store, user):
     ],
 )
 def test_a_commit_fails_after_conflicting_ddl(store, first, second, sqlstate):
-    with store.subsession() as own:
-        own.sql("BEGIN")
+    with store.subsession() as session:
+        own = session.begin()
         own.sql(first)
         run(store, second)
         with pytest.raises(errors.CrescandoError) as caught:
-            own.sql("COMMIT")
+            own.commit()
     assert caught.value.sqlstate == sqlstate
 
 
