@@ -39,7 +39,16 @@ from crescando.locking.messages import (
     TableState,
 )
 from crescando.locking.modes import LockMode, LockStrength
-from crescando.locking.queues import ADVISORY, LoggedWait, NameWait, Party, TableWait, Wait, activity_of
+from crescando.locking.queues import (
+    ADVISORY,
+    Holder,
+    LoggedWait,
+    NameWait,
+    Party,
+    TableWait,
+    Wait,
+    activity_of,
+)
 from crescando.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
 
