@@ -271,7 +271,7 @@ def test_others_continue_while_the_holder_waits(path, obstacle, monkeypatch):
         assert value(other, "SELECT sum(n) FROM counters") == 3
 
 
-@pytest.mark.parametrize("request_name", ["HoldingRequest", "FetchPinned"])
+@pytest.mark.parametrize("request_name", ["KeepPin", "FetchPinned"])
 def test_a_backup_begins_again_with_the_successor(path, tmp_path, request_name):
     code = f"""
 from crescando.roles.storage.core import Storage

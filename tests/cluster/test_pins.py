@@ -29,7 +29,7 @@ from crescando.nodes.clusterfile import NodeEntry
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.protocol import pins as pinned_values
 from crescando.protocol.discovery import ProcessState
-from crescando.protocol.pins import HoldingRequest
+from crescando.protocol.pins import KeepPin
 from crescando.roles.storage.bulk import paged_read
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, with_counters
@@ -204,7 +204,7 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
         silent = backend.holders().result(60.0)[1]
 
         def say_nothing(process, make_message, callback):
-            if process != silent or not isinstance(make_message(0).question, HoldingRequest):
+            if process != silent or not isinstance(make_message(0).question, KeepPin):
                 send(process, make_message, callback)
 
         monkeypatch.setattr(backend, "_send_to", say_nothing)
