@@ -3,8 +3,12 @@
 import pytest
 
 import crescando
+from crescando.client.locks import requester
 from crescando.client.locks.locker import Locker
 from crescando.errors import LockNotAvailableError
+from crescando.query.locks.skipping import FEW_ROWS
+from crescando.transactions import write_paths
+from tests.scale import quick_cover
 
 N = 600
 NEW_ROWS = f"SELECT i, i - 1000, i, 0 FROM generate_series(1001, {1000 + N}) AS s (i)"
@@ -96,3 +100,58 @@ def test_many_children_are_inserted_beside_an_update_of_their_parent(pair):
     with other.begin(locks=True) as holder:
         holder.sql("UPDATE shop SET n = 5 WHERE id = 7")
         assert writer.sql(WRITES["insert"]).affected == N
+
+
+LARGE = 2000
+HELD = {
+    "update": "UPDATE job SET n = 1 WHERE id <= {}",
+    "unchanged": "UPDATE job SET n = n WHERE id <= {}",
+    "delete": "DELETE FROM job WHERE id <= {}",
+    "merge": "UPDATE job SET n = o.n FROM job o WHERE o.id = job.id AND o.id <= {}",
+    "for update": "SELECT id FROM job WHERE id <= {} FOR UPDATE",
+}
+
+
+@pytest.fixture(params=["PRIMARY KEY", ""], ids=["keyed", "keyless"])
+def jobs(request, pair, monkeypatch):
+    monkeypatch.setattr(write_paths, "LARGE_ROWS", 1000)
+    monkeypatch.setattr(requester, "TOGETHER_MIN", 1000)
+    pair[0].sql("DROP TABLE IF EXISTS job")
+    pair[0].sql(f"CREATE TABLE job (id INT {request.param}, n INT)")
+    pair[0].sql(f"INSERT INTO job SELECT i, 0 FROM generate_series(1, {LARGE + 3}) AS s (i)")
+    pair[1].sql("SELECT count(*) FROM job")
+    return pair
+
+
+@quick_cover
+@pytest.mark.parametrize("held", HELD)
+def test_skip_locked_and_nowait_leave_many_locks_implicit(jobs, taken, monkeypatch, held):
+    attempted, attempt = [], Locker.attempt
+    monkeypatch.setattr(
+        Locker, "attempt", lambda x, names, *y, **z: (attempted.extend(names), attempt(x, names, *y, **z))[1]
+    )
+    with jobs[0].begin(locks=True) as holder, jobs[1].begin(locks=True) as worker:
+        holder.sql(HELD[held].format(LARGE))
+        del taken[:], attempted[:]
+        with pytest.raises(LockNotAvailableError):
+            worker.sql("SELECT id FROM job FOR UPDATE NOWAIT")
+        assert worker.sql("SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED").rows() == [
+            (LARGE + 1,)
+        ]
+        assert len(worker.sql("SELECT id FROM job FOR SHARE SKIP LOCKED")) == 3
+        assert len(taken) < 2 * FEW_ROWS
+        assert len(attempted) < 2 * FEW_ROWS
+
+
+@quick_cover
+def test_skip_locked_passes_only_conflicting_locks_of_others(jobs):
+    count = "SELECT count(*) FROM (SELECT id FROM job FOR {} SKIP LOCKED) AS locked"
+    with jobs[0].begin(locks=True) as holder, jobs[1].begin(locks=True) as worker:
+        holder.sql("SAVEPOINT s")
+        holder.sql(HELD["delete"].format(LARGE))
+        assert worker.sql(count.format("KEY SHARE")).rows() == [(3,)]
+        holder.sql("ROLLBACK TO s")
+        holder.sql(HELD["update"].format(1500))
+        assert worker.sql(count.format("KEY SHARE")).rows() == [(LARGE + 3,)]
+        assert worker.sql(count.format("SHARE")).rows() == [(LARGE + 3 - 1500,)]
+        assert holder.sql(count.format("SHARE")).rows() == [(LARGE + 3,)]

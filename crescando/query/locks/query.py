@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
@@ -14,7 +15,7 @@ from crescando.expressions.binder.template import Params
 from crescando.protocol.commits import require_writable
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
-from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.select import TableQuery
 from crescando.query.logical.building import count_uses, evaluated_queries, used_tables
@@ -26,7 +27,7 @@ from crescando.query.logical.volatility import is_volatile
 from crescando.sql.tree import LockStrength
 
 if TYPE_CHECKING:
-    from crescando.query.locks.rows import LockedRows
+    from crescando.query.locks.rows import LockInput
     from crescando.transactions.dispatcher import TransactionDispatcher
 
 
@@ -89,12 +90,12 @@ class LockingClauses:
 class LockingQuery(SqlPlan):
     """A query with a locking clause at any depth. `query` is its plan without locks."""
 
-    _rows: LockedRows | None = None
+    _source: LockInput | None = None
     _strength: LockStrength | None = None
     """The lock of a query that `try_submit` may send."""
 
     def __init__(self, context: PlanContext, query: Query) -> None:
-        from crescando.query.locks.rows import LockedRows
+        from crescando.query.locks.rows import LockInput
 
         super().__init__(context)
         self._context, self.query = context, plan_part(context, query).uncut
@@ -105,7 +106,8 @@ class LockingQuery(SqlPlan):
         lock = self._clauses.locks.get(query)
         if lock is None or not lock.tables or self._clauses.has_nested:
             return
-        self._rows, clause, limit = LockedRows(context, lock), lock.tables[0].lock, query.pipeline.limit
+        self._locking = query
+        self._source, clause, limit = LockInput(context, lock), lock.tables[0].lock, query.pipeline.limit
         if not clause.wait and (limit is None or limit.offset is None):
             self._strength = clause.strength
 
@@ -130,7 +132,7 @@ class LockingQuery(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
-        from crescando.query.locks.rows import LockedRows
+        from crescando.query.locks.rows import LockedRows, LockInput
         from crescando.transactions.dispatcher import TransactionDispatcher
 
         context, transaction = self._context, run.dispatcher
@@ -144,17 +146,39 @@ class LockingQuery(SqlPlan):
 
         def outermost(query: Query) -> Any:
             if query.lock and (lock := lock_of(query)).tables:
-                return LockedRows(context, lock).run(run, transaction, values)
+                source = LockInput(context, lock)
+                return LockedRows(source, run, values).run(transaction, *source.bounds(run, values))
             return plan_part(context, query).uncut.run(run, params)
 
         with nullcontext() if transaction.mode.is_read_committed else transaction.writing():
             if self._clauses.has_nested:
+                run.fetches = None  # The subqueries lock all their rows.
                 answer = self._clauses.run_nested(run, params, outermost)
-            elif self._rows is not None:
-                answer = self._rows.run(run, transaction, values)
+            elif self._source is not None:
+                answer = self._locked_rows(self._source, run, transaction, values)
             else:
                 return self.query.run(run, params)
         return self._calls.completed(run, values, answer) if self._calls else answer
+
+    def _locked_rows(
+        self, source: LockInput, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues
+    ) -> Answer:
+        from crescando.query.locks.cursor import Fetch
+        from crescando.query.locks.rows import LockedRows
+
+        if (fetches := run.fetches) is not None and fetches.state is not None:
+            return Fetch(self._whole_rows, run, values).run(fetches, None)
+        offset, limit = source.bounds(run, values)
+        if fetches is None or (limit is not None and limit <= fetches.n_wanted):
+            return LockedRows(source, run, values).run(transaction, offset, limit)
+        return Fetch(self._whole_rows, run, values).run(fetches, (offset, limit))
+
+    @cached_property
+    def _whole_rows(self) -> LockInput:
+        """The input for a cursor, which must detect any change of a row."""
+        from crescando.query.locks.rows import LockInput
+
+        return LockInput(self._context, lock_of(self._locking, may_repeat=False))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the query."""

@@ -86,18 +86,18 @@ def _strengthened(root: plan.Operator, clause: RowLock) -> plan.Operator:
     return walk.transformed(root, converted)
 
 
-def lock_of(query: plan.Query) -> Lock:
+def lock_of(query: plan.Query, *, may_repeat: bool = True) -> Lock:
     """Return the operator for a query's clause. Raises `NotSupportedError` if it cannot lock rows."""
-    return _Identities(query).lock()
+    return _Identities(query, may_repeat and is_repeatable(query)).lock()
 
 
 class _Identities:
     """Passes the identities of rows from their scans to the outputs of a locking query."""
 
-    def __init__(self, query: plan.Query) -> None:
+    def __init__(self, query: plan.Query, is_repeatable: bool) -> None:
         assert query.lock is not None
         self._root, self._clause = query, query.lock
-        self._is_repeatable = is_repeatable(query)
+        self._is_repeatable = is_repeatable
         self._is_in_view = False
         self._tables: list[LockedTable] = []
         self._columns: list[ColumnDef] = []

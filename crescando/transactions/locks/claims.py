@@ -236,6 +236,8 @@ class RowClaim:
         Whether it covers only those, because the others now differ in the fork.
     write : Request or None
         The write by predicate.
+    hashed : tuple or None
+        For a claim by hashes, the positions of the columns, their seed, and the ascending hashes.
     """
 
     table: TableSchema
@@ -245,6 +247,7 @@ class RowClaim:
     is_unchanged: RowTest | None = None
     is_narrowed: bool = False
     write: Request | None = None
+    hashed: tuple[tuple[int, ...], int, Hashes] | None = None
 
     @classmethod
     def of_write(cls, session: Dispatcher, write: Request) -> RowClaim:
@@ -272,8 +275,13 @@ class RowClaim:
     ) -> RowClaim:
         """Return the claim on the rows whose `columns`, which may be the row key, have some hashes."""
         layout = TableLayout(table if set(columns) <= set(table.column_names) else with_row_key(table))
-        project, ascending = projector(layout, layout.indices_of(columns)), hashes.ascending()
-        return cls(table, strength, layout, lambda row: are_among(ascending, seed, [project(row)])[0])
+        indices, ascending = layout.indices_of(columns), hashes.ascending()
+        project = projector(layout, indices)
+
+        def matches(row: Values) -> bool:
+            return are_among(ascending, seed, [project(row)])[0]
+
+        return cls(table, strength, layout, matches, hashed=(indices, seed, ascending))
 
     def select(self, named: NamedRows) -> Steps[list[Name]]:
         """Return the names that it locks."""

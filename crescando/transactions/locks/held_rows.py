@@ -50,13 +50,13 @@ class AskedRows:
                 continue
             if isinstance(claim, ValueClaim):
                 is_held |= self._listed(claim)
-            elif claim.write is not None:
-                with suppress(CrescandoError):  # Its expressions can fail on a later version of a row.
-                    is_held |= yield from self._matching(claim, claim.write)
+                continue
+            with suppress(CrescandoError):  # Its expressions can also fail on a later version of a row.
+                is_held |= yield from self._by_hashes(claim) if claim.hashed else self._by_predicate(claim)
         return is_held
 
     def _differing(self, *, may_have_removed: bool) -> Steps[Mask]:
-        read = self._read((), (), self._layout.refs)
+        read = self._read((), (), _hashed(0, self._layout.refs))
         stored, forked = yield from ReadSet.run_unrecorded(self._sender, [read, self._current(read)])
         if self._weakest <= LockStrength.NO_KEY_UPDATE:
             at = 1
@@ -75,8 +75,17 @@ class AskedRows:
             keys = [tuple([key[at] for at in claim.order]) for key in keys]
         return positions_in(claim.hashes, _hashes(claim.seed, keys)) >= 0
 
-    def _matching(self, claim: RowClaim, write: Request) -> Steps[Mask]:
-        shape, layout = write.shape, self._layout
+    def _by_hashes(self, claim: RowClaim) -> Steps[Mask]:
+        assert claim.hashed is not None
+        (indices, seed, hashes), layout = claim.hashed, claim.layout
+        read = self._read((), (seed,), _hashed(0, [layout.refs[each] for each in indices]))
+        read = self._current(replace(read, schema=layout.schema))
+        (rows,) = yield from ReadSet.run_unrecorded(self._sender, [read])
+        return self._among(_column(rows, 0)[positions_in(hashes, _column(rows, 1)) >= 0])
+
+    def _by_predicate(self, claim: RowClaim) -> Steps[Mask]:
+        assert claim.write is not None
+        write, shape, layout = claim.write, claim.write.shape, self._layout
         tests = [] if shape.where is None else [shape.where]
         if claim.is_narrowed:
             if not shape.assignments:
@@ -84,12 +93,12 @@ class AskedRows:
             before = [layout.refs[layout.indices[each.column]] for each in shape.assignments]
             after, at = [each.term for each in shape.assignments], len(write.parameters)
             tests.append(condition("=", _hashed(at, before), _hashed(at, after)))
-        read = self._current(self._read(tests, tuple(write.parameters), ()))
+        read = self._current(self._read(tests, tuple(write.parameters), None))
         (matching,) = yield from ReadSet.run_unrecorded(self._sender, [read])
         return self._among(_column(matching, 0))
 
-    def _read(self, tests: Sequence[Term], parameters: Values, compared: Sequence[Term]) -> Request:
-        """Return a read of the hashes of each key and of some columns. The seed follows the `parameters`."""
+    def _read(self, tests: Sequence[Term], parameters: Values, output: Term | None) -> Request:
+        """Return a read of the hash of each key, and of an `output`. The seed follows the `parameters`."""
         layout, keys, at = self._layout, self._rows.keys, len(parameters)
         if layout.key_indices:
             listed, values = layout.among(self._indices, list(zip(*keys, strict=True)), self._seed)
@@ -98,7 +107,7 @@ class AskedRows:
             listed, values = layout.among_rows(keys, self._seed, names)
         assert listed is not None
         outputs = [Projection("key", _hashed(at, [layout.refs[each] for each in self._indices]))]
-        outputs += [Projection("row", _hashed(at, compared))] if compared else []
+        outputs += [] if output is None else [Projection("output", output)]
         where = conjunction((shifted(listed, at + 1), *tests))
         # Each fence is a new version, so the read is valid for all that have its columns.
         shape = replace(

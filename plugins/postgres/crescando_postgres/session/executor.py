@@ -48,7 +48,7 @@ from crescando_postgres.session.database_commands import DatabaseCommand
 from crescando_postgres.session.exports import Exports
 from crescando_postgres.session.guarded import Guarded
 from crescando_postgres.session.interrupts import Interrupts
-from crescando_postgres.session.pages import SCROLL_BYTES_MAX, Pages
+from crescando_postgres.session.pages import SCROLL_BYTES_MAX, LockingQuery, Pages
 from crescando_postgres.session.planner import Planner, Shared, diagnosis
 from crescando_postgres.session.settings import ROLE_SETTINGS, Settings, display_name
 from crescando_postgres.session.state import SessionState
@@ -108,6 +108,8 @@ class Executor:
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
         self.streams: list[Pages] = []
+        self._opening: LockingQuery | None = None
+        """Set while the statement of `open_query` runs."""
         """The large results that may still be open."""
 
     def _warn(self, warning: PgError) -> None:
@@ -215,6 +217,24 @@ class Executor:
         """Execute any statement but COPY. After DDL, it keeps its types unless `replan` is given."""
         started = self.start(plan, parameters, is_last, replan)
         return started if isinstance(started, Result) else await started
+
+    async def open_query(
+        self,
+        plan: Plan,
+        parameters: tuple[Any, ...],
+        is_last: bool,
+        n_rows: int,
+        replan: Replan | None = None,
+    ) -> Result:
+        """Like `run`, for a caller that fetches only so many rows at first. A query locks only those."""
+        translated = plan.translated
+        if translated.kind != "query" or translated.is_write or not translated.is_locking:
+            return await self.run(plan, parameters, is_last, replan)
+        self._opening = LockingQuery(n_rows)
+        try:
+            return await self.run(plan, parameters, is_last, replan)
+        finally:
+            self._opening = None
 
     def start(
         self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, replan: Replan | None = None
@@ -342,7 +362,9 @@ class Executor:
         if kind not in _WRITES:
             for message in outcome.warnings:
                 self._warn(PgError("01000", message, severity="WARNING"))
-            if type(outcome) is crescando.AnswerStream:
+            if (query := self._opening) is not None and query.is_open:
+                query.first, outcome = outcome, query
+            if type(outcome) in (crescando.AnswerStream, LockingQuery):
                 self.close_unused_streams()
                 pages = Pages(outcome, self.interrupts, partial(self._explained, plan, parameters))
                 self.streams.append(pages)
@@ -389,6 +411,11 @@ class Executor:
         clock, *statement = self._for_store(plan, parameters, session, clock or self.settings.clock)
         # Effects on the session, such as set_config(), are applied when the whole query has run.
         may_stream = plan.translated.kind == "query" and session is None
+        if may_stream and (query := self._opening) is not None:
+            # A later fetch is planned again if its tables have a new version, as after a large write.
+            query.fetch = partial(clock.run, self._runner.fetch, *statement[:2], None, query.fetches)
+            query.fetches.state = None
+            return clock.run(self._runner.fetch, *statement, query.fetches)
         return clock.run(self._runner.run_or_submit, *statement, may_stream)
 
     def _for_store(
@@ -725,7 +752,10 @@ class Executor:
         plan = _only_query(await self.planner.prepare(command.text, outer.parameter_oids))
         portal = Portal(plan, (), (int(command.is_binary),), plan.size, self.transaction.n_savepoints)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
-        portal.result = await self.run(plan, parameters, is_last)
+        if command.is_holdable:  # Its rows must be locked before the commit.
+            portal.result = await self.run(plan, parameters, is_last)
+        else:
+            portal.result = await self.open_query(plan, parameters, is_last, 0)
         if (pages := portal.result.pages) is not None:
             if command.can_scroll:
                 pages.kept_bytes_max = inf if command.must_scroll else SCROLL_BYTES_MAX
@@ -740,7 +770,7 @@ class Executor:
     async def _fetch(self, command: commands.Fetch) -> Result:
         portal = self._cursor(command.name)
         if portal.result is None:
-            portal.result = await self.run(_only_query(portal.plan), portal.parameters, False)
+            portal.result = await self.open_query(_only_query(portal.plan), portal.parameters, False, 0)
         if portal.result.pages is not None:
             return await _fetch_from_pages(portal, portal.result.pages, portal.result.fields, command)
         indexes = portal.move(command)

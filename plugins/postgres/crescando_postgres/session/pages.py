@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from crescando import Answer, AnswerStream
 from crescando.client.data.room import require_room
+from crescando.client.execution.sql_types import Fetches
 from crescando.errors import CrescandoError
 from crescando.memory.pool import bytes_of
 from crescando_postgres.errors import PgError
@@ -24,6 +26,43 @@ def forward_only() -> PgError:
     """Return the error of a backward move in a cursor that does not keep its rows."""
     hint = "Declare it with SCROLL option to enable backward scan."
     return PgError("55000", "cursor can only scan forward", hint=hint)
+
+
+class LockingQuery:
+    """A query that locks its rows as they are fetched. Each page is a statement of its transaction.
+
+    Attributes
+    ----------
+    fetch : callable
+        Starts the next statement. It is set with the first one.
+    first : Answer or None
+        The result of that, until it is read as a page.
+    """
+
+    fetch: Callable[[], Awaitable[Any]]
+    first: Answer | None = None
+
+    def __init__(self, n_wanted: int) -> None:
+        self.fetches = Fetches(n_wanted)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a further statement may find rows."""
+        return self.fetches.state is not None and not self.fetches.has_ended
+
+    def next_page(self, n_wanted: int) -> Awaitable[Answer | None]:
+        """Start locking up to so many further rows. The result is None at the end."""
+        if self.first is None and self.is_open:
+            self.fetches.n_wanted = n_wanted
+            return self.fetch()
+        page: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
+        page.set_result(self.first)
+        self.first = None
+        return page
+
+    def close(self) -> None:
+        """Release the rows that have not been fetched."""
+        self.fetches.state = self.first = None
 
 
 class Pages:
@@ -42,7 +81,10 @@ class Pages:
     """
 
     def __init__(
-        self, stream: AnswerStream, interrupts: Interrupts, explain: Callable[[CrescandoError], PgError]
+        self,
+        stream: AnswerStream | LockingQuery,
+        interrupts: Interrupts,
+        explain: Callable[[CrescandoError], PgError],
     ) -> None:
         self._stream, self._interrupts, self._explain = stream, interrupts, explain
         self.indexes = range(_UNKNOWN_LENGTH)
@@ -72,18 +114,24 @@ class Pages:
         """Make the rows of a cursor or a suspended portal independent of a remote replica."""
         with self.closed_on_error():
             try:
-                if (handle := self._stream._secure_nowait()) is not None:
+                if isinstance(stream := self._stream, AnswerStream) and (handle := stream._secure_nowait()):
                     await self._interrupts.wait(handle)
             except CrescandoError as error:
                 raise self._explain(error) from None
 
-    async def reach(self, index: int) -> None:
-        """Fetch pages up to the one with a row, or up to the end."""
+    def _next_page(self, n_wanted: int) -> Awaitable[Answer | None]:
+        stream = self._stream
+        return stream.next_page(n_wanted) if isinstance(stream, LockingQuery) else stream.next_nowait()
+
+    async def reach(self, index: int, last: int = 0) -> None:
+        """Fetch pages up to the one with a row, or up to the end. Lock no row beyond both it and `last`."""
         with self.closed_on_error():
             while self._n_fetched <= index and self._n_fetched < len(self.indexes):
                 self._interrupts.check()
                 try:
-                    page = await self._interrupts.wait(self._stream.next_nowait())
+                    page = await self._interrupts.wait(
+                        self._next_page(max(index, last) + 1 - self._n_fetched)
+                    )
                     if page is not None and self.kept_bytes_max and self._pages:
                         await asyncio.to_thread(require_room, bytes_of(page._columns))
                 except CrescandoError as error:
@@ -112,7 +160,7 @@ class Pages:
         """
         if not indexes:
             return None
-        await self.reach(indexes[0])
+        await self.reach(indexes[0], indexes[-1])
         if indexes[0] >= self._n_fetched:
             return None
         if indexes[0] < self._starts[0]:

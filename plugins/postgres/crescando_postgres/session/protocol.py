@@ -684,7 +684,11 @@ class Session:
         elif result is None:
             replan = None if portal.source is None else partial(self._replan, portal)
             began_s = perf_counter()
-            result = portal.result = await self._executor.run(plan, portal.parameters, is_last, replan)
+            if n_rows:
+                result = await self._executor.open_query(plan, portal.parameters, is_last, n_rows, replan)
+            else:
+                result = await self._executor.run(plan, portal.parameters, is_last, replan)
+            portal.result = result
             if n_rows and type(plan.command) is Fetch:  # The cursor may move before the next Execute.
                 result = portal.result = await complete(result)
             elif n_rows and result.pages is not None:
