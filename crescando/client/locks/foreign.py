@@ -60,6 +60,7 @@ class LockQuestion(msgspec.Struct, frozen=True, array_like=True):
     names: Sequence[WireName] = ()
     keys: Sequence[Key] = ()
     accepts_parts: bool = False
+    waited_s: float = 0.0
 
 
 class LockAnswer(msgspec.Struct, frozen=True, array_like=True):
@@ -224,21 +225,28 @@ def _on_written(state: LockState, question: Question, answer: Reply) -> None:
 # Implicit locks.
 
 
-def examine_everywhere(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
+def examine_everywhere(
+    locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId], waited_s: float = 0.0
+) -> Steps[Coverage]:
     """Have the implicit locks on some names made explicit, here and in some other clients."""
     coverage = Coverage()
     for part in in_parts(names):
-        coverage |= yield from _examine_part(locker, part, clients)
+        coverage |= yield from _examine_part(locker, part, clients, waited_s)
     return coverage
 
 
-def _examine_part(locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId]) -> Steps[Coverage]:
+def _examine_part(
+    locker: Asker, names: Sequence[Name], clients: Sequence[ProcessId], waited_s: float
+) -> Steps[Coverage]:
     state, coverage = locker.questions.state, Coverage()
     for each in state.implicit_besides(locker, names[0][0]):
-        _unite(coverage, (yield from each.examine(locker, names)))
+        _unite(coverage, (yield from each.examine(locker, names, waited_s)))
     _add_unrecorded(state, names, locker, coverage)
     answers = yield from ask(
-        locker.questions, _EXAMINE, LockQuestion(names[0][0], locker.number, names), clients
+        locker.questions,
+        _EXAMINE,
+        LockQuestion(names[0][0], locker.number, names, waited_s=waited_s),
+        clients,
     )
     for answer in answers.values():
         _unite(coverage, {names[at]: (strength, is_explicit) for at, strength, is_explicit in answer.covered})
@@ -266,7 +274,10 @@ def _on_examine(state: LockState, question: Question, answer: Reply) -> None:
         for each in implicit:
             # It fails if the holder has ended. Validation covers any other cause.
             with suppress(CrescandoError):
-                _unite(coverage, (yield from each.examine((question.client, asked.holder), asked.names)))
+                _unite(
+                    coverage,
+                    (yield from each.examine((question.client, asked.holder), asked.names, asked.waited_s)),
+                )
         _add_unrecorded(state, asked.names, None, coverage)
         covered = [(at, *coverage[name]) for at, name in enumerate(asked.names) if name in coverage]
         return encode(LockAnswer(covered=covered))

@@ -202,7 +202,8 @@ class Requester(ClientHolder):
                     yield self.questions.ask("", b"", reply.others, RELEASE_S)
                     continue
             if examination is not None and earlier:
-                examination.release(list(set(earlier).difference(names[each] for each in indexes)))
+                kept = {names[each] for each in indexes}
+                examination.release([each for each in earlier if each not in kept])
             return indexes
 
     def _attempt_locally(
@@ -295,12 +296,12 @@ class Requester(ClientHolder):
                 if self.try_acquire(name, strength):
                     return None
                 waiter, is_central = Waiter(borrows=borrows), self.is_central(name[0])
-                wait = NameWait(self, name, strength, since_s=time.monotonic(), context=waiter)
+                examination = examination or LateExamination(self, [name], strength)
+                wait = NameWait(self, name, strength, since_s=examination.since_s, context=waiter)
                 is_next = borrows and not is_central and name not in queues.name_waits
                 if is_next and self.borrow(wait, queues.blockers(self, name, strength)):
                     queues.take(self, name, strength)
                     return waiter.row
-                examination = examination or LateExamination(self, [name], strength)
                 self._begin(wait, self._settings.timeout_s if has_timeout else 0.0)
             yield from self._await(wait)
             is_examined = not is_central and waiter.reply is None
@@ -450,16 +451,18 @@ class Requester(ClientHolder):
         if table not in self._unrecorded:
             self.weaken({marker_of(table): None})
 
-    def receive(self, name: Name, strength: LockStrength) -> bool:
-        """Make an implicit lock explicit, if it is new and free here. The caller holds the mutex."""
-        if self._is_closed or self.held.get(name, -1) >= strength or self.is_central(name[0]):
-            return False
-        if self._queues.blockers(self, name, strength):
-            return False
+    def receive(self, name: Name, strength: LockStrength, *, is_certain: bool) -> None:
+        """Make an implicit lock explicit, if it `is_certain` or free here. The caller holds the mutex.
+
+        Any conflicting holder of a certain one is a requester that is about to release it.
+        """
+        if self._is_closed or self.held.get(name, -1) >= strength:
+            return
+        if not is_certain and (self.is_central(name[0]) or self._queues.blockers(self, name, strength)):
+            return
         before, self._received = self._received, frozenset((name,))
         self._queues.take(self, name, strength)
         self._received = before
-        return True
 
     def receive_centrally(self, names: Collection[Name], strength: LockStrength) -> Steps[bool]:
         """Like `receive`, for names of one table. Return False if the client grants those by now."""

@@ -144,11 +144,17 @@ class ImplicitLocks(Protocol):
     @property
     def holder(self) -> ClientHolder: ...
 
-    def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
-        """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`."""
+    def examine(self, requester: Hashable, names: Sequence[Name], waited_s: float = 0.0) -> Steps[Coverage]:
+        """Grant the holder those of some locks that are its own. `foreign.Locks` describes a `requester`.
+
+        While the holder's statement waits for others, it lets the requests pass that began before it.
+        """
 
     def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
         """Return for each row whether it is known to have a conflicting lock, which stays implicit."""
+
+    def retain(self, strengths: dict[Name, LockStrength | None]) -> None:
+        """Raise the `strengths` of a rollback to those of the implicit locks. The caller holds the mutex."""
 
     def on_locked(self, name: Name) -> None:
         """Record that a transaction has taken a lock. The caller holds the mutex."""

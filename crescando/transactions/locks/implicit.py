@@ -5,14 +5,15 @@ For example, T updates 50,000 rows while U holds row 7:
 1. T registers its claims, and tests the locks of all other transactions against them. Row 7 is claimed, so
    T waits for it as for any row. U can still lock further rows, so that the two do not deadlock.
 2. V asks for row 9. The claims cover it, so T receives an ordinary lock, for which V waits; see
-   `client.locks.implicit`. A row outside the claims is granted at once.
+   `client.locks.implicit`. A row outside the claims is granted at once, and so is one for which V has waited
+   since before step 1. Otherwise a series of large writes could starve V.
 3. If T is a transaction, it afterwards holds the rows that differ in its fork, and keeps the claims for
    those that it has written without changing them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
@@ -24,6 +25,7 @@ from crescando.client.locks.foreign import Locks, in_parts, locks_of_others, onl
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import Coverage, RowKeys
 from crescando.client.locks.table import LockTable
+from crescando.common.clock import time
 from crescando.engine.columns.sort_keys import Mask
 from crescando.errors import ConflictError, ReadCancelledError, RefusedError
 from crescando.locking.modes import LockMode
@@ -125,27 +127,42 @@ class ClaimedLocks:
         self.examined: set[Name] = set()
         self._granted: dict[Name, LockStrength | None] = {}
         """The locks that the holder has received, with the strength that it had before."""
-        self._earlier: Collection[Hashable] = ()
+        self._covering = Strengths()
+        """The locks that examinations have found. Their waiters do not ask again, so they must remain."""
+        self._earlier: Set[Hashable] = frozenset()
         """The transactions that the statement lets finish, so that it causes no deadlock with them."""
+        self._since_s: float | None = None
+        """When the statement began to wait for other holders, or None once it has all its locks."""
+        self._is_passed = False
+        """Whether it has let a requester have a claimed lock since it last listed those of others."""
 
     # Other transactions.
 
-    def examine(self, requester: Hashable, names: Sequence[Name]) -> Steps[Coverage]:
+    def examine(self, requester: Hashable, names: Sequence[Name], waited_s: float = 0.0) -> Steps[Coverage]:
         """See `ImplicitLocks.examine`."""
-        holder = self.holder
+        holder, asked_s = self.holder, time.monotonic() - waited_s
         while True:
             if len(self.examined) > EXAMINED_MAX:
                 self.examined = set()
-            examined = self.examined
-            covered = yield from self._covered(names, with_running=requester not in self._earlier)
+            examined, since_s = self.examined, self._since_s
+            is_older = since_s is not None and asked_s < since_s
+            with_running = not (is_older or requester in self._earlier)
+            covered = certain = yield from self._covered(names, with_running=with_running)
+            if covered and with_running and since_s is not None:
+                certain = yield from self._covered(covered, with_running=False)
             before = {name: holder.held.get(name) for name in covered}
             with self._locks.mutex:
                 if examined is not self.examined:  # A statement has begun or ended.
                     continue
+                self._covering |= certain
                 if not (is_central := holder.is_central(self._claims.table)):
                     examined.update(names)
-                    for name, strength in covered.items():
-                        holder.receive(name, strength)
+                if is_older and self._earlier:
+                    self._earlier |= {requester}
+                for name, strength in certain.items():
+                    holder.receive(name, strength, is_certain=True)
+                for name, strength in covered.items():
+                    holder.receive(name, strength, is_certain=False)
             try:
                 is_done = not is_central or (yield from self._receive_centrally(covered))
             except ConflictError, ReadCancelledError:
@@ -155,8 +172,10 @@ class ClaimedLocks:
             with self._locks.mutex:
                 for name in (each for each in covered if holder.held.get(each) != before[each]):
                     self._granted.setdefault(name, before[name])
-            if is_done:
-                return {x: (strength, holder.held.get(x, -1) >= strength) for x, strength in covered.items()}
+                if is_done and examined is self.examined:
+                    coverage = {x: (own, holder.held.get(x, -1) >= own) for x, own in covered.items()}
+                    self._is_passed |= is_older or not all(is_held for _, is_held in coverage.values())
+                    return coverage
 
     def _receive_centrally(self, covered: Strengths) -> Steps[bool]:
         for strength in sorted(set(covered.values())):
@@ -168,6 +187,12 @@ class ClaimedLocks:
     def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
         """See `ImplicitLocks.holds`."""
         return self._claims.held(rows, with_running=requester not in self._earlier)
+
+    def retain(self, strengths: dict[Name, LockStrength | None]) -> None:
+        """See `ImplicitLocks.retain`. The next `review` releases those that are no longer covered."""
+        for name in filter(self._covering.__contains__, strengths):
+            if (before := strengths[name]) is None or before < self._covering[name]:
+                self._granted[name], strengths[name] = before, self._covering[name]
 
     def on_locked(self, name: Name) -> None:
         """See `ImplicitLocks.on_locked`. The new holder can make the row match a running claim."""
@@ -187,14 +212,15 @@ class ClaimedLocks:
         with self._locks.mutex:  # A transaction that has locked a row since then holds the table.
             users = self._locks.queues.table_holders.get(table, {}).values()
             self._earlier = set[Hashable]().union(*locks.values(), *users) - {self.holder}
-            self._claims.running, self.examined = claims, set()
+            self._claims.running, self.examined, self._since_s = claims, set(), time.monotonic()
         if self._earlier and (yield from self._busy_in(locks, self._earlier)):
             return False
-        self._earlier, self.examined = (), set()
+        self._earlier, self.examined = frozenset(), set()
+        self._is_passed = False
         # A row that has kept its holders has not changed since it was tested.
         now = yield from locks_of_others(self.holder, table)
         new = {name: holders for name, holders in now.items() if holders != locks.get(name)}
-        return not (yield from self._busy_in(new, None))
+        return not (yield from self._busy_in(new, None)) and self._finish_waiting()
 
     def await_others(self) -> Steps[None]:
         """Wait until no other transaction holds a lock that the statement claims."""
@@ -203,18 +229,33 @@ class ClaimedLocks:
             before = self.holder.held.get(name)
             yield from self.holder.acquire(name, strength)
             self.holder.weaken({name: before})
-        self._earlier, self.examined = (), set()
-        while busy := (yield from self._busy(None)):
+        self._earlier, self.examined = frozenset(), set()
+        while True:
+            self._is_passed = False
+            if not (busy := (yield from self._busy(None))) and self._finish_waiting():
+                return
             for name, strength in busy.items():
                 self._granted.setdefault(name, self.holder.held.get(name))
                 yield from self.holder.acquire(name, strength)
 
+    def _finish_waiting(self) -> bool:
+        """Record that the statement has all its locks, unless its last search can have missed one."""
+        with self._locks.mutex:
+            if not self._is_passed:
+                self._since_s, self.examined = None, set()
+            return not self._is_passed
+
     def review(self) -> Steps[None]:
         """After a statement or a rollback, release the received locks that are no longer covered."""
         with self._locks.mutex:
-            self._earlier, self.examined, granted = (), set(), list(self._granted)
-        covered = yield from self._covered(granted, with_running=False)
+            self._earlier, self.examined, granted = frozenset(), set(), list(self._granted)
+            self._since_s = None
+            examined = list(self._covering)
+        covered = yield from self._covered(dict.fromkeys((*granted, *examined)), with_running=False)
         with self._locks.mutex:
+            for name in examined:
+                del self._covering[name]
+            self._covering |= covered
             ended = {
                 x: self._granted.pop(x) for x in granted if x not in covered and x not in self.holder.rows
             }
