@@ -5,11 +5,15 @@ from dataclasses import replace
 from crescando.locking.lock_manager import GIVE_UP_S, OVERDUE_S, TICK_S
 from crescando.locking.messages import (
     Accepted,
+    Ask,
+    Asked,
     Deadlocked,
     End,
+    Gone,
     Granted,
     Lock,
     Present,
+    Question,
     Rejected,
     Release,
     Right,
@@ -111,3 +115,21 @@ def test_a_client_is_served_once_it_is_a_member_and_delays_no_other():
     assert granted(bench.send(B, acquire(1, row(2)))) == [(B, 1)]
     bench.config = replace(bench.config, clients=bench.config.clients | {newcomer})
     assert [type(each) for each in bench.flush()[newcomer]] == [Accepted, Granted]
+
+
+def test_a_new_manager_passes_on_a_question_once_its_responder_has_reported():
+    bench = Bench()
+    bench.report(A, report())
+    assert bench.send(A, Ask(1, (B,), "topic", b"")) == {}
+    bench.report(C, report())
+    items = bench.report(B, report())
+    assert Asked(1, (B,)) in items[A]
+    assert Question(1, A, "topic", b"") in items[B]
+
+
+def test_a_silent_responder_is_given_up_although_no_lock_is_awaited():
+    bench = Bench()
+    for each in A, B, C:
+        bench.report(each, report())
+    bench.send(A, Ask(1, (B,), "topic", b""))
+    assert Gone(B) in bench.flush(GIVE_UP_S + 0.01)[A]

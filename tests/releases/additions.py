@@ -7,6 +7,7 @@ from tests.releases.compatibility import Addition
 
 _FOLLOWED = "A follower stores it in the catalog as a named field, which an older server ignores."
 _SPECULATIVE = "Only a client of level 12 sends speculative commits, and older processes ignore the field."
+_ANSWERS = "Only a client of level 12 sets it, and asks for parts. An older one ignores the field."
 
 ADDITIONS = [
     Addition("catalog.Caveats.collations", 12, _FOLLOWED),
@@ -15,6 +16,9 @@ ADDITIONS = [
     Addition("catalog.SourceFunction.callers", 12, _FOLLOWED),
     Addition("catalog.SourceFunction.oid", 12, _FOLLOWED),
     Addition("catalog.SourceObjects.unset_settings", 12, _FOLLOWED),
+    Addition("client.LockQuestion.accepts_parts", 12, _ANSWERS),
+    Addition("locking.Answer.error", 12, _ANSWERS),
+    Addition("locking.Answer.is_partial", 12, _ANSWERS),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),
     Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
     Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),

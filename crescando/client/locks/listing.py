@@ -18,7 +18,8 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from crescando.client.futures.waiting import block_all
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps, block_all
 from crescando.client.locks.questions import Questions
 from crescando.errors import ClosedError
 from crescando.locking.messages import ListedWait, Question, key_of
@@ -98,6 +99,8 @@ class ListingAnswer(msgspec.Struct):
     parties: list[tuple[PartyId, ListedParty]]
 
 
+_Asked = tuple[Promise[dict[ProcessId, bytes]], Promise[tuple[ListedWait, ...]]]
+
 _decode = msgspec.msgpack.Decoder(ListingAnswer).decode
 
 
@@ -125,7 +128,18 @@ class Listing:
 
         A row is listed only while a party waits for it.
         """
-        answers, waits = self._ask_others()
+        asked = self._ask_others()
+        block_all(asked or (), 1.5 * LISTING_S)  # Their timers stop if the store is closed.
+        return self._combine(asked)
+
+    def fetch_steps(self) -> Steps[Parties]:
+        """Like `fetch`, for the store's thread."""
+        yield from (asked := self._ask_others()) or ()
+        return self._combine(asked)
+
+    def _combine(self, asked: _Asked | None) -> Parties:
+        answers = asked[0].result() if asked and asked[0].done() else {}
+        waits = asked[1].result() if asked and asked[1].done() else ()
         parties = self._own()
         for answer in answers.values():
             with suppress(msgspec.DecodeError):
@@ -137,16 +151,12 @@ class Listing:
             _add_central_wait(parties, each)
         return parties
 
-    def _ask_others(self) -> tuple[dict[ProcessId, bytes], tuple[ListedWait, ...]]:
+    def _ask_others(self) -> _Asked | None:
         questions = self._questions
-        if not self._state.backend.reaches_leader:
-            return {}, ()
-        try:
-            answers, waits = questions.ask(_TOPIC, b"", timeout_s=LISTING_S), questions.list_waits(LISTING_S)
-        except ClosedError:
-            return {}, ()
-        block_all([answers, waits], 1.5 * LISTING_S)  # Their timers stop if the store is closed.
-        return answers.result() if answers.done() else {}, waits.result() if waits.done() else ()
+        with suppress(ClosedError):
+            if self._state.backend.reaches_leader:
+                return questions.ask(_TOPIC, b"", timeout_s=LISTING_S), questions.list_waits(LISTING_S)
+        return None
 
     def _respond(self, question: Question, answer: Callable[[bytes | None], None]) -> None:
         answer(msgspec.msgpack.encode(ListingAnswer(list(self._own().items()))))
@@ -167,6 +177,10 @@ class Listing:
             for wait in queues.all_waits():
                 listed.setdefault(wait.holder.party, ListedParty()).waiting = self._waiting(wait, me)
             return {self._id_of(party, me): each for party, each in listed.items()}
+
+    def id_of(self, party: Party) -> PartyId:
+        """Return the name of one of this client's parties in a listing. The caller holds the mutex."""
+        return self._id_of(party, self.client)
 
     def _id_of(self, party: Party, me: ProcessId) -> PartyId:
         party.number = party.number or self._state.queues.next_number()

@@ -114,6 +114,8 @@ class Waiter:
         The manager's, if that has decided the request.
     table : TableSchema or None
         The one whose lock in the Config it waits for.
+    is_logged : bool
+        Whether it has been reported as a long wait.
     """
 
     done: Promise[None] = field(default_factory=Promise)
@@ -122,6 +124,7 @@ class Waiter:
     row: LockedRow | None = None
     reply: Granted | None = None
     table: TableSchema | None = None
+    is_logged: bool = False
 
 
 class RowKeys(Struct, frozen=True, array_like=True):
@@ -232,7 +235,7 @@ class LockState:
         return resumed
 
     def run_in_turns(self, steps: Steps[None], _: object = None) -> None:
-        """Run steps that wait only for `pause`, in the store's thread."""
+        """Run steps whose promises the store's thread completes, such as those of `pause`."""
         if (awaited := next(steps, None)) is not None:
             awaited.add_done_callback(partial(self.run_in_turns, steps))
 

@@ -23,6 +23,7 @@ from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.held import answer_for_held_rows
 from crescando.client.locks.listing import Listing
+from crescando.client.locks.long_waits import log_long_waits
 from crescando.client.locks.questions import Questions
 from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
 from crescando.common.clock import time
@@ -298,6 +299,7 @@ class LockTable(LockState):
         if now_s >= self._reported_s + WAIT_S / 4:
             self._reported_s = now_s
             self._report_waits(each.context.table for each in requests)
+            log_long_waits(self, self.listing, now_s)
         if queues.requests and not (self._is_probing or self.backend.reaches_leader):
             self._probe()
 
