@@ -20,6 +20,7 @@ from crescando.transactions.buffer import enforcement
 
 NUMBERS: dict[str, int] = {
     # The routes of writes.
+    "claimed_rows": write_paths.CLAIMED_ROWS,
     "staged_rows": write_paths.LARGE_ROWS,
     "inserted_rows": write_paths.INSERTED_ROWS,
     "request_rows": write_paths.REQUEST_ROWS,
