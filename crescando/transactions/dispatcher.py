@@ -27,6 +27,7 @@ from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.locks.held import held_by_others
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.state import RowKeys
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.engine.statement.shape import Kind, Shape
@@ -672,14 +673,12 @@ class TransactionDispatcher(Dispatcher):
             [schema for schema, _ in tables], lock_rows(self._work, tables, rows, n_wanted, is_ordered)
         )
 
-    def find_held(
-        self, table: TableSchema, keys: Sequence[Values], strength: LockStrength
-    ) -> StatementFlight:
-        """Queue `held_by_others` for the rows with some identities."""
+    def find_held(self, table: TableSchema, columns: Values, strength: LockStrength) -> StatementFlight:
+        """Queue `held_by_others` for some rows, given a list of values for each column of their identity."""
         assert self._locker is not None
         layout = layout_of(self._home, table)
-        names = layout.lock_names(layout.identity, keys)
-        return self._enqueue_locking([table], held_by_others(self._locker, names, strength))
+        rows = RowKeys(*layout.lock_namer(layout.identity)(columns), strength)
+        return self._enqueue_locking([table], held_by_others(self._locker, rows))
 
     def lock_matching(
         self, schema: TableSchema, columns: Sequence[str], values: Sequence[Values], strength: LockStrength

@@ -5,7 +5,7 @@ SKIP LOCKED passes such rows in bulk. A result can miss a lock, so the other row
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable
 from functools import partial
 
 import msgspec
@@ -18,7 +18,6 @@ from crescando.client.locks.state import LockState, RowKeys
 from crescando.engine.columns.sort_keys import Mask
 from crescando.locking.messages import Question
 from crescando.locking.modes import LockStrength
-from crescando.locking.queues import Name
 
 KEYS_MAX = 1 << 14
 """The rows in one question."""
@@ -26,9 +25,8 @@ KEYS_MAX = 1 << 14
 _TOPIC = "held"
 
 
-def held_by_others(locker: Asker, names: Sequence[Name], strength: LockStrength) -> Steps[Mask]:
-    """Return for each of some distinct rows of one table whether it is known to have a conflicting lock."""
-    rows = RowKeys(names[0][0], names[0][1], [name[2] for name in names], strength)
+def held_by_others(locker: Asker, rows: RowKeys) -> Steps[Mask]:
+    """Return for each of some rows whether it is known to have a conflicting lock."""
     clients = yield from locker.sharers(rows.table)
     asked = locker.questions.ask(_TOPIC, encode((locker.number, rows)), clients) if clients else None
     is_held = yield from _held_here(locker.questions.state, locker, rows)
@@ -37,7 +35,7 @@ def held_by_others(locker: Asker, names: Sequence[Name], strength: LockStrength)
         for body in asked.result().values():
             is_held |= np.frombuffer(body, np.bool_)
     # A large write can claim a row for which it waits, and which the asker then still has.
-    return is_held & ~np.fromiter(map(locker.held.__contains__, names), np.bool_, len(names))
+    return is_held & ~np.fromiter(map(locker.held.__contains__, rows.names()), np.bool_, len(rows))
 
 
 def _held_here(state: LockState, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
@@ -48,9 +46,9 @@ def _held_here(state: LockState, requester: Hashable, rows: RowKeys) -> Steps[Ma
 
 
 def _held_explicitly(state: LockState, rows: RowKeys) -> Mask:
-    table, ids, weakest = rows.table, rows.ids, LockStrength.UPDATE - rows.strength
+    weakest = LockStrength.UPDATE - rows.strength
     with state.mutex:
-        found = [state.queues.holders.get((table, ids, key)) for key in rows.keys]
+        found = map(state.queues.holders.get, rows.names())
         return np.array([max(each.values()) >= weakest if each else False for each in found], np.bool_)
 
 

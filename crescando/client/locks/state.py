@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Container, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import repeat
 from typing import Any, Protocol, cast
 from weakref import WeakSet
 
@@ -128,12 +129,19 @@ class Waiter:
 
 
 class RowKeys(Struct, frozen=True, array_like=True):
-    """Distinct rows that a transaction wants to lock with a `strength`, as the three parts of their names."""
+    """Rows that a transaction wants to lock with a `strength`: the parts of their names, by column."""
 
     table: int
     ids: tuple[int, ...]
-    keys: list[Values]
+    columns: Sequence[Sequence[Any]]
     strength: LockStrength
+
+    def __len__(self) -> int:
+        return len(self.columns[0])
+
+    def names(self) -> Iterator[Name]:
+        """Yield the names, which are too many to keep."""
+        return zip(repeat(self.table), repeat(self.ids), zip(*self.columns, strict=True))
 
 
 class ImplicitLocks(Protocol):

@@ -172,13 +172,16 @@ class LockedRows:
         """Lock the first rows. As in PostgreSQL, a locked row that still qualifies precedes any newer one."""
         locked: set[Row] = set()
         for _ in range(MOVES_MAX):
+            if len(locked) >= n_wanted and self._skipping.has_passed_many:
+                answer, kept = self._qualifying(locked)
+                if len(kept) >= n_wanted:
+                    return answer, kept[:n_wanted]
             n_read = n_wanted + self._skipping.n_spare
             first = self._rows_of(answer := self._read(n_read))
             is_complete = len(first) != n_read
             kept = [at for at, row in enumerate(first) if row in locked]
             if len(kept) < n_wanted and not (is_complete or locked.issubset(first)):
-                answer = self._source.read_among(self._run, self._values, locked)
-                kept = [at for at, row in enumerate(self._rows_of(answer)) if row in locked]
+                answer, kept = self._qualifying(locked)
             if len(kept) >= n_wanted:
                 return answer, kept[:n_wanted]
             others = [row for row in first if row not in locked]
@@ -187,6 +190,10 @@ class LockedRows:
                 return answer, kept
             locked.update(others[at] for at in chosen if held.issuperset(others[at]))
         raise always_moving()
+
+    def _qualifying(self, rows: set[Row]) -> tuple[Answer, list[int]]:
+        answer = self._source.read_among(self._run, self._values, rows)
+        return answer, [at for at, row in enumerate(self._rows_of(answer)) if row in rows]
 
     def _lock_once(self, n_wanted: int | None) -> tuple[Answer, list[int]]:
         """Keep the first result whose rows have not changed before they were locked."""

@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from crescando.client.data.answer import Answer
+from crescando.client.integrity.key_changes import without_nulls
 from crescando.client.locks.held import KEYS_MAX
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.shape import Column
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.stored import by_table, identities, result_of, taken, tuples
+from crescando.query.locks.stored import by_table, identities, result_of, taken
 from crescando.query.logical.locks import Lock, LockedTable
-from crescando.transactions.buffer.layout import Values
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.locks.locking_reads import not_available
 
@@ -25,20 +25,23 @@ GROWTH = 8
 
 
 class Skipping:
-    """What one execution of a `Lock` knows about the rows that other transactions hold."""
+    """Finds the rows that other transactions do not hold, for one execution of a `Lock`."""
 
     def __init__(self, run: StatementRun, lock: Lock) -> None:
         assert isinstance(run.dispatcher, TransactionDispatcher)
         self._run, self._transaction, self._lock = run, run.dispatcher, lock
         self._skips = any(each.lock.wait == "skip locked" for each in lock.tables)
-        self._known: list[dict[Values, bool]] = [{} for _ in lock.tables]
-        """For each table, whether the rows are held that have been asked for."""
         self._spare_max, self._n_passed, self._is_crowded = FEW_ROWS, 0, False
 
     @property
     def n_spare(self) -> int:
         """How many further rows an attempt should have, since it may skip some."""
         return min(self._count_locked("skip locked"), self._spare_max)
+
+    @property
+    def has_passed_many(self) -> bool:
+        """Whether a `read` with a limit has to fetch many rows that it omits."""
+        return self._n_passed > FEW_ROWS
 
     def _count_locked(self, wait: str) -> int:
         return sum(self._transaction.count_locked(x.schema) for x in self._lock.tables if x.lock.wait == wait)
@@ -89,14 +92,16 @@ class Skipping:
 
     def _held(self, columns: Sequence[Column], wait: str) -> list[tuple[LockedTable, Mask]]:
         masks = []
-        for known, (table, own) in zip(self._known, by_table(self._lock, columns), strict=True):
+        for table, own in by_table(self._lock, columns):
             if table.lock.wait != wait:
                 continue
-            keys = tuples(identities(table, own))
+            keys, is_held = identities(table, own), np.zeros(len(own[0]), np.bool_)
+            present = np.arange(len(is_held))
             if table.is_optional:
-                known[(None,) * len(keys[0])] = False
-            if unknown := [key for key in dict.fromkeys(keys) if key not in known]:
-                flight = self._transaction.find_held(table.schema, unknown, table.lock.strength)
-                known.update(zip(unknown, result_of(self._run, flight).tolist(), strict=True))
-            masks.append((table, np.fromiter(map(known.__getitem__, keys), np.bool_, len(keys))))
+                present = np.flatnonzero(np.logical_or.reduce([without_nulls([x], len(x)) for x in keys]))
+            if len(present):
+                listed = tuple([each.to_list() for each in taken(keys, present)])
+                flight = self._transaction.find_held(table.schema, listed, table.lock.strength)
+                is_held[present] = result_of(self._run, flight)
+            masks.append((table, is_held))
         return masks

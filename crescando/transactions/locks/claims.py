@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
+from typing import Any
 
 import numpy as np
 from msgspec import structs
@@ -110,7 +111,7 @@ class NamedRows:
             (*values, self._sender.seed()),
         )
         check = structs.replace(read, shape=shape, parameters=parameters)
-        stored, forked = map(digest_of, (yield from self._run(check, [None, self._fork])))
+        stored, forked = map(digest_of, (yield from read_forks(self._sender, check, [None, self._fork])))
         return stored != forked
 
     @cached_property
@@ -124,29 +125,44 @@ class NamedRows:
         if self.are_rows and not layout.key_indices:
             return layout.among_rows(values, self._sender.seed())
         columns = [*zip(*values, strict=True)]
-        if self.are_many and self.are_rows and len(columns) == 1:
-            key = layout.refs[layout.key_indices[0]]
-            # Storage needs far less time for a range than for a long list.
-            if key.type.is_integer and (high := max(columns[0])) - (low := min(columns[0])) < 2 * len(values):
-                first, last = (Parameter(at, literal_type(key.type)) for at in range(2))
-                return conjunction([condition(">=", key, first), condition("<=", key, last)]), (low, high)
+        if self.are_many and self.are_rows and (dense := dense_range(layout, columns)):
+            return dense
         return layout.among(layout.parts_of(self._key), columns, self._sender.seed())
 
     def _read(
         self, returned: TableLayout, forks: Sequence[int | None], predicate: Predicate | None = None
     ) -> Steps[list[Found]]:
         project, results = projector(returned, returned.parts_of(self._key)), []
-        for outcome in (yield from self._run(returned.read(*predicate or self._predicate), forks)):
+        for outcome in (
+            yield from read_forks(self._sender, returned.read(*predicate or self._predicate), forks)
+        ):
             results.append(found := Found())
             for row in physical_rows(outcome):
                 found.setdefault(project(row), []).append(row)
         return results
 
-    def _run(self, read: Request, forks: Sequence[int | None]) -> Steps[list[ReadOutcome]]:
-        # Each fence is a new version, so the read is valid for all that have its columns.
-        shape = structs.replace(read.shape, table=self._layout.shared_id, names=0)
-        read = structs.replace(read, shape=shape)
-        return ReadSet.run_unrecorded(self._sender, [read if x is None else on_fork(read, x) for x in forks])
+
+def dense_range(layout: TableLayout, keys: Sequence[Sequence[Any]]) -> Predicate | None:
+    """Return the range of some primary keys, given by column, if they fill most of it.
+
+    Storage needs far less time for a range than for a long list.
+    """
+    key, values = layout.refs[layout.key_indices[0]], keys[0]
+    if len(keys) > 1 or not key.type.is_integer:
+        return None
+    low, high = min(values), max(values)
+    if high - low >= 2 * len(values):
+        return None
+    first, last = (Parameter(at, literal_type(key.type)) for at in range(2))
+    return conjunction([condition(">=", key, first), condition("<=", key, last)]), (low, high)
+
+
+def read_forks(sender: Sender, read: Request, forks: Sequence[int | None]) -> Steps[list[ReadOutcome]]:
+    """Execute a read at one log position on some forks of its table, where None is the table."""
+    assert read.schema is not None
+    # Each fence is a new version, so the read is valid for all that have its columns.
+    read = structs.replace(read, shape=structs.replace(read.shape, table=read.schema.shared_id, names=0))
+    return ReadSet.run_unrecorded(sender, [read if x is None else on_fork(read, x) for x in forks])
 
 
 def _key_of(layout: TableLayout, ids: Sequence[int]) -> Key:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import cached_property
 
 import numpy as np
 from msgspec.structs import replace
@@ -17,16 +18,24 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import Hashes, positions_in
 from crescando.client.locks.state import RowKeys
 from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.row_hash import hash_each
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.shape import Apply, Kind, Parameter, Projection, Term
 from crescando.errors import CrescandoError
+from crescando.expressions.parameters import literal_type
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.sql.tree import LockStrength
-from crescando.transactions.buffer.layout import TableLayout, Values, condition, conjunction, shifted
-from crescando.transactions.buffer.reads import ReadSet
-from crescando.transactions.commit.passage import on_fork
-from crescando.transactions.locks.claims import Claim, RowClaim, ValueClaim
+from crescando.transactions.atomic.infallible import conjuncts
+from crescando.transactions.buffer.layout import (
+    Predicate,
+    TableLayout,
+    Values,
+    condition,
+    conjunction,
+    shifted,
+)
+from crescando.transactions.locks.claims import Claim, RowClaim, ValueClaim, dense_range, read_forks
 from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 
@@ -41,7 +50,7 @@ class AskedRows:
 
     def held(self, claims: Iterable[Claim], *, may_have_removed: bool) -> Steps[Mask]:
         """Return for each whether the fork or a claim gives it a conflicting lock."""
-        is_held = np.zeros(len(self._rows.keys), np.bool_)
+        is_held = np.zeros(len(self._rows), np.bool_)
         if self._fork is not None:
             with suppress(CrescandoError):  # The fork may have ended.
                 is_held |= yield from self._differing(may_have_removed=may_have_removed)
@@ -57,30 +66,26 @@ class AskedRows:
 
     def _differing(self, *, may_have_removed: bool) -> Steps[Mask]:
         read = self._read((), (), _hashed(0, self._layout.refs))
-        stored, forked = yield from ReadSet.run_unrecorded(self._sender, [read, self._current(read)])
+        stored, forked = yield from read_forks(self._sender, read, [None, self._fork])
         if self._weakest <= LockStrength.NO_KEY_UPDATE:
             at = 1
         elif self._layout.key_indices or may_have_removed:
             at = 0  # Only a removed row has the strongest lock.
         else:
-            return np.zeros(len(self._rows.keys), np.bool_)
-        is_changed = ~np.isin(_column(stored, at), _column(forked, at))
+            return np.zeros(len(self._rows), np.bool_)
+        is_changed = positions_in(np.sort(_column(forked, at)), _column(stored, at)) < 0
         return self._among(_column(stored, 0)[is_changed])
 
     def _listed(self, claim: ValueClaim) -> Mask:
-        keys = self._rows.keys
         if claim.ids != self._rows.ids or claim.spares_existing:
-            return np.zeros(len(keys), np.bool_)
-        if list(claim.order) != sorted(claim.order):
-            keys = [tuple([key[at] for at in claim.order]) for key in keys]
-        return positions_in(claim.hashes, _hashes(claim.seed, keys)) >= 0
+            return np.zeros(len(self._rows), np.bool_)
+        return positions_in(claim.hashes, self._hashes(claim.seed, claim.order)) >= 0
 
     def _by_hashes(self, claim: RowClaim) -> Steps[Mask]:
         assert claim.hashed is not None
         (indices, seed, hashes), layout = claim.hashed, claim.layout
         read = self._read((), (seed,), _hashed(0, [layout.refs[each] for each in indices]))
-        read = self._current(replace(read, schema=layout.schema))
-        (rows,) = yield from ReadSet.run_unrecorded(self._sender, [read])
+        (rows,) = yield from read_forks(self._sender, replace(read, schema=layout.schema), [self._fork])
         return self._among(_column(rows, 0)[positions_in(hashes, _column(rows, 1)) >= 0])
 
     def _by_predicate(self, claim: RowClaim) -> Steps[Mask]:
@@ -89,45 +94,47 @@ class AskedRows:
         tests = [] if shape.where is None else [shape.where]
         if claim.is_narrowed:
             if not shape.assignments:
-                return np.zeros(len(self._rows.keys), np.bool_)
+                return np.zeros(len(self._rows), np.bool_)
             before = [layout.refs[layout.indices[each.column]] for each in shape.assignments]
             after, at = [each.term for each in shape.assignments], len(write.parameters)
             tests.append(condition("=", _hashed(at, before), _hashed(at, after)))
-        read = self._current(self._read(tests, tuple(write.parameters), None))
-        (matching,) = yield from ReadSet.run_unrecorded(self._sender, [read])
+        read = self._read(tests, tuple(write.parameters), None)
+        (matching,) = yield from read_forks(self._sender, read, [self._fork])
         return self._among(_column(matching, 0))
 
     def _read(self, tests: Sequence[Term], parameters: Values, output: Term | None) -> Request:
         """Return a read of the hash of each key, and of an `output`. The seed follows the `parameters`."""
-        layout, keys, at = self._layout, self._rows.keys, len(parameters)
-        if layout.key_indices:
-            listed, values = layout.among(self._indices, list(zip(*keys, strict=True)), self._seed)
-        else:
-            names = [layout.schema.column_names[each] for each in self._indices]
-            listed, values = layout.among_rows(keys, self._seed, names)
-        assert listed is not None
+        layout, (named, values), at = self._layout, self._predicate, len(parameters)
+        assert named is not None
         outputs = [Projection("key", _hashed(at, [layout.refs[each] for each in self._indices]))]
         outputs += [] if output is None else [Projection("output", output)]
-        where = conjunction((shifted(listed, at + 1), *tests))
-        # Each fence is a new version, so the read is valid for all that have its columns.
-        shape = replace(
-            layout.shape(Kind.READ, where, projections=tuple(outputs)), table=layout.shared_id, names=0
-        )
+        where = conjunction([*conjuncts(shifted(named, at + 1)), *tests])
+        shape = layout.shape(Kind.READ, where, projections=tuple(outputs))
         return Request(shape, (*parameters, self._seed, *values), (FULL_RING,), schema=layout.schema)
 
-    def _current(self, read: Request) -> Request:
-        return read if self._fork is None else on_fork(read, self._fork)
+    @cached_property
+    def _predicate(self) -> Predicate:
+        """Selects the rows, and possibly others."""
+        layout, columns = self._layout, self._rows.columns
+        if layout.key_indices:
+            return dense_range(layout, columns) or layout.among(
+                self._indices, list(map(tuple, columns)), self._seed
+            )
+        names = [layout.schema.column_names[each] for each in self._indices]
+        return layout.among_rows(list(zip(*columns, strict=True)), self._seed, names)
 
     def _among(self, hashes: Hashes) -> Mask:
-        return np.isin(_hashes(self._seed, self._rows.keys), hashes)
+        return positions_in(np.sort(hashes), self._hashes(self._seed, range(len(self._indices)))) >= 0
+
+    def _hashes(self, seed: int, order: Iterable[int]) -> Hashes:
+        types = [literal_type(self._layout.types[each]) for each in self._indices]
+        values = [as_value(list(self._rows.columns[at]), types[at]) for at in order]
+        hashes: Hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.view(np.uint64)
+        return hashes
 
 
 def _hashed(seed_index: int, terms: Sequence[Term]) -> Term:
     return Apply("hash_row", (Parameter(seed_index, DataType.INT64), *terms), DataType.INT64)
-
-
-def _hashes(seed: int, keys: Sequence[Values]) -> Hashes:
-    return np.array(hash_each(seed, keys), np.int64).view(np.uint64)
 
 
 def _column(outcome: ReadOutcome, at: int) -> Hashes:
