@@ -10,7 +10,7 @@ import ipaddress
 import socket
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import zip_longest
@@ -33,6 +33,16 @@ class Resolver:
     def __init__(self) -> None:
         self._lookups: dict[str, Future[list[str]]] = {}
         self._known: dict[str, list[str]] = {}
+        self._preferred: dict[tuple[str, int], str] = {}
+
+    def prefer(self, host: str, port: int, address: str) -> None:
+        """Record the address of a host at which a port has responded while another was silent."""
+        self._preferred[host, port] = address
+
+    async def addresses_for(self, host: str, port: int) -> list[str]:
+        """Like `resolve`, beginning with the address that was last passed to `prefer`."""
+        preferred = self._preferred.get((host, port))
+        return sorted(await self.resolve(host), key=lambda each: each != preferred)
 
     async def resolve(self, host: str) -> list[str]:
         """Return the numeric addresses of a host in the order in which to try them, or raise `OSError`."""
@@ -77,11 +87,18 @@ def _look_up(host: str, lookup: Future[list[str]]) -> None:
 
 async def first_connected(addresses: Sequence[str], port: int) -> socket.socket:
     """Return a socket for the address that accepts first, or raise the last `OSError`."""
-    untried, attempts = deque(addresses), set[asyncio.Task[socket.socket]]()
+    return await first_result((partial(_connected, each, port) for each in addresses), socket.socket.close)
+
+
+async def first_result[T](
+    calls: Iterable[Callable[[], Awaitable[T]]], discard: Callable[[T], object] = lambda _: None
+) -> T:
+    """Start calls at intervals of `NEXT_ADDRESS_S` until one succeeds, or raise the last error."""
+    untried, attempts = deque(calls), set[asyncio.Future[T]]()
     try:
         while True:
             if untried:
-                attempts.add(asyncio.create_task(_connected(untried.popleft(), port)))
+                attempts.add(asyncio.ensure_future(untried.popleft()()))
             patience_s = NEXT_ADDRESS_S if untried else None
             done, _ = await asyncio.wait(attempts, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
             for each in done:
@@ -91,7 +108,7 @@ async def first_connected(addresses: Sequence[str], port: int) -> socket.socket:
     finally:
         for each in attempts:
             if not each.cancel() and each.exception() is None:
-                each.result().close()
+                discard(each.result())
 
 
 async def _connected(address: str, port: int) -> socket.socket:

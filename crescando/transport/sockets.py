@@ -24,7 +24,8 @@ import logging
 import random
 import socket
 from collections.abc import Callable
-from functools import cache
+from contextlib import suppress
+from functools import cache, partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -65,7 +66,7 @@ from crescando.transport.handshake import (
 from crescando.transport.identity import certificate_of
 from crescando.transport.keepalive import Keepalive
 from crescando.transport.link import Dial, Pair, SocketChannel, SocketLink
-from crescando.transport.names import Resolver, first_connected
+from crescando.transport.names import NEXT_ADDRESS_S, Resolver, first_connected, first_result
 from crescando.transport.redial import RedialBackoff
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
@@ -170,7 +171,34 @@ class SocketTransport(NetworkTransport):
         return error
 
     async def ask(self, address: Address) -> tuple[ProcessId, ...]:
-        """Return the authenticated processes at an address, or raise `SessionRefusedError`."""
+        """Return the authenticated processes at an address, or raise `SessionRefusedError`.
+
+        A frozen process still accepts connections. If a name is silent, its further addresses are therefore
+        asked as well, and later dials begin with the one that has responded.
+        """
+        if isinstance(address, str):
+            return await self._ask(address)
+        host, port = address
+
+        async def ask_at(numeric: str) -> tuple[ProcessId, ...]:
+            processes = await self._ask((numeric, port))
+            self._resolver.prefer(host, port, numeric)
+            return processes
+
+        async def ask_further() -> tuple[ProcessId, ...]:
+            with suppress(OSError, SessionRefusedError):
+                if further := (await self._resolver.addresses_for(host, port))[1:]:
+                    return await first_result(partial(ask_at, each) for each in further)
+            return await asyncio.shield(first)  # Its error names the host.
+
+        first = self._loop.create_task(self._ask(address))
+        try:
+            await asyncio.wait([first], timeout=NEXT_ADDRESS_S)
+            return first.result() if first.done() else await first_result([lambda: first, ask_further])
+        finally:
+            first.cancel()
+
+    async def _ask(self, address: Address) -> tuple[ProcessId, ...]:
         link = SocketLink(None, 0, self._loop.create_future())
         assert link.lookup is not None
         try:
@@ -233,7 +261,7 @@ class SocketTransport(NetworkTransport):
     ) -> None:
         """Connect a new protocol instance to an address, or raise `OSError`."""
         host, port = address
-        addresses = await self._resolver.resolve(host)
+        addresses = await self._resolver.addresses_for(host, port)
         if len(addresses) == 1:
             await self._loop.create_connection(protocol, addresses[0], port)
         else:

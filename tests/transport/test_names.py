@@ -6,6 +6,8 @@ import threading
 
 import pytest
 
+import crescando
+from crescando.certificates import Authority
 from crescando.transport import names
 from crescando.transport.names import Resolver, first_connected
 
@@ -82,3 +84,22 @@ def test_silent_address_delays_the_next_only_briefly():
                 assert connected.getpeername() == ("127.0.0.1", port)
     with pytest.raises(ConnectionRefusedError):
         asyncio.run(first_connected(["127.0.0.3", "127.0.0.1"], port))
+
+
+def test_a_client_passes_an_address_that_accepts_but_never_responds(tmp_path, monkeypatch):
+    Authority.create(tmp_path).issue("client/app")
+    look_up = socket.getaddrinfo
+
+    def getaddrinfo(host, *args, **options):
+        hosts = ["127.0.0.2", "127.0.0.1"] if host == "db.test" else [host]
+        return [found for each in hosts for found in look_up(each, *args, **options)]
+
+    with crescando.open() as served:
+        port = int(served.serve(tls=tmp_path).rpartition(":")[2])
+        monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+        with (
+            socket.create_server(("127.0.0.2", port)),
+            crescando.connect(f"crescando://db.test:{port}", tls=tmp_path) as store,
+        ):
+            store.sql("CREATE TABLE t AS SELECT 1 AS n")
+        assert served.sql("SELECT n FROM t").rows() == [(1,)]
