@@ -181,7 +181,7 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation with these parameter values and return its handle."""
         refuse_reentry()
-        dispatcher = self._dispatcher if self._dispatcher.find_block is None else self._dispatcher.joined()
+        dispatcher = self._dispatcher if self._dispatcher.blocks is None else self._dispatcher.joined()
         plan = self._current(dispatcher)
         handle = plan.handle(dispatcher.send_one(plan.prepared.request(params), plan.origin, params))
         return dispatcher.track(handle) if dispatcher.is_transaction else handle

@@ -116,7 +116,7 @@ class Table:
     def _dispatcher(self) -> Dispatcher:
         """The dispatcher of the caller's next operation; see `Dispatcher.joined`."""
         dispatcher = self._opened_on
-        return dispatcher if dispatcher.find_block is None else dispatcher.joined()
+        return dispatcher if dispatcher.blocks is None else dispatcher.joined()
 
     def _for_ddl(self) -> Dispatcher:
         self._opened_on.refuse_in_block(f"this change of table {self.name!r}", "ALTER TABLE")

@@ -444,10 +444,15 @@ class Executor:
 
     def follow(self, awaited: Waitable) -> None:
         """Make later statements wait for the work of another executor."""
-        if not awaited.done():
+        if awaited.done():
+            return
+        try:
             self._commits.add(awaited)
             self._queued[awaited] = StatementRun(self._dispatcher, 0.0)
             awaited.add_done_callback(lambda _: self._forget_commit(awaited))
+        except BaseException:
+            self._forget_commit(awaited)
+            raise
 
     def queue_barrier(self) -> list[Waitable]:
         """Return what to wait for until the session's writes so far need no further attempt."""
@@ -530,10 +535,14 @@ class Executor:
         """Start a statement that controls a transaction."""
         opened = self._transaction
         try:
-            return self._submit_control(control, params)
+            handle = self._submit_control(control, params)
+            if isinstance(handle, StatementHandle) and opened is not self._transaction:
+                # A cancellation can prevent the worker from ending it.
+                handle._future.add_done_callback(lambda _: self._end_if_left(opened))
         except BaseException:
             self._end_if_left(opened)
             raise
+        return handle
 
     def _submit_control(self, control: Control, params: Params) -> StatementHandle | CommitHandle:
         if control.verb == "commit" and not params:

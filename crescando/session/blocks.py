@@ -96,18 +96,20 @@ class Blocks:
     def _find(self) -> _Block | None:
         """Return the caller's open block. The session's next statement follows those that it is ending."""
         for key in inherited_keys():
-            if (block := self._blocks.get(key)) is not None and block.owner.is_current():
-                if block.is_open:
-                    return block
+            if (block := self._blocks.get(key)) is None:
+                continue
+            if not block.is_open:
                 self.own.require_core().follow(block.ended)
+            elif block.owner.is_current():
+                return block
         return None
 
     def _is_inside_other(self) -> bool:
         """Return whether the caller was started by the owner of a block that is still open."""
         return any(block.is_open for block in map(self._blocks.get, inherited_keys()) if block)
 
-    def _join(self) -> TransactionDispatcher | None:
-        """See `Dispatcher.find_block`."""
+    def join(self) -> TransactionDispatcher | None:
+        """See `OpenBlocks.join`."""
         core = self.executors().core
         if core is None or (transaction := core.transaction) is None:
             return None
@@ -124,19 +126,21 @@ class Blocks:
     def _begin(self, mode: Mode) -> None:
         """Open a block for the caller."""
         session, key, own = self._session, next(_KEYS), self.own.require_core()
-        session.find_block = self._join
-        if session.root is not session:
-            transaction = own.open(mode)
-        else:
-            executors = Executors(self._home)
-            transaction = (core := executors.require_core()).open(mode)
-            for each in own.queue_barrier():
-                core.follow(each)
-            owner = Ownership(key, partial(_abandon_later, weakref.ref(self), key))
-            self._blocks[key] = _Block(executors, transaction, owner)
+        session.blocks = self
+        executors = Executors(self._home) if session.root is session else self.own
+        transaction = (core := executors.require_core()).open(mode)
         transaction.on_end = partial(self._end, key)
-        if session.lock_use is not None:
-            session.lock_use.blocks[key] = partial(self._needs_thread, key)
+        try:
+            if session.lock_use is not None:
+                session.lock_use.blocks[key] = partial(self._needs_thread, key)
+            if core is not own:
+                for each in own.queue_barrier():
+                    core.follow(each)
+                owner = Ownership(key, partial(_abandon_later, weakref.ref(self), key))
+                self._blocks[key] = _Block(executors, transaction, owner)
+        except BaseException:
+            transaction.rollback()
+            raise
 
     def _needs_thread(self, key: int, thread: int, wait: Wait) -> bool:
         """See `LockUse.blocks`. Any thread can end the block of a subsession."""

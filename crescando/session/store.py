@@ -460,7 +460,7 @@ class Session:
 
     def _as_seen(self, catalog: Catalog) -> Catalog:
         """Return the definitions of the caller's BEGIN if that has changed any, or else `catalog`."""
-        opened = None if self._dispatcher.find_block is None else self._blocks.transaction()
+        opened = None if self._dispatcher.blocks is None else self._blocks.transaction()
         return catalog if opened is None or opened.draft is None else opened.catalog()
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:

@@ -67,7 +67,8 @@ class RetryPolicy:
     def _takes_locks(self) -> bool:
         """Whether an attempt must wait for the rows of others. It could not wait for the caller's BEGIN."""
         home = self._home
-        return not self._next_mode.is_read_only and home.joined() is home and home.observes_locks
+        is_in_block = home.blocks is not None and home.blocks.transaction() is not None
+        return not (self._next_mode.is_read_only or is_in_block) and home.observes_locks
 
     def begin(self) -> TransactionDispatcher:
         """Begin the next attempt."""

@@ -202,11 +202,11 @@ def test_increments_of_one_row_commit_without_conflicts_or_threads(store, monkey
     ],
 )
 def test_an_update_that_depends_on_the_old_row_conflicts(store, statements, other):
-    session = store.subsession()
-    for each in (BEGIN, *statements):
-        session.sql(each)
+    transaction = store.subsession().begin(isolation="read committed")
+    for each in statements:
+        transaction.sql(each)
     store.sql(f"UPDATE accounts {other}")
     before = euros(store)
     with pytest.raises(ConflictError):
-        session.sql_nowait("COMMIT").result()
+        transaction.commit()
     assert euros(store) == before

@@ -280,6 +280,19 @@ def test_a_block_ends_with_its_owner(store, pool, owner, caplog):
     until(lambda: "that ran BEGIN has ended" in caplog.text, "the rollback is logged")
 
 
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_a_cancelled_end_frees_the_rows(store, end):
+    with store.subsession() as holder:
+        holder.sql("BEGIN")
+        holder.sql(ADD, (1, 2))
+        store.sql("BEGIN")
+        store.sql(ADD, (1, 1))
+        store.sql_nowait("UPDATE t SET n = u.n FROM t u WHERE t.id = 2 AND u.id = 1")
+        store.sql_nowait(end).cancel()
+        store.sql(ADD, (10, 1))
+    assert rows(store) == [(1, 10), (2, 0)]
+
+
 def test_the_block_of_a_subsession_follows_the_object(store, pool):
     session = store.subsession()
     pool.submit(session.sql, "BEGIN").result()

@@ -142,6 +142,16 @@ class ViewPlanner:
     """Returns whether a view's query is valid in a catalog."""
 
 
+class OpenBlocks(Protocol):
+    """The transactions that BEGIN has opened on a session; see `session.blocks`."""
+
+    def transaction(self) -> Dispatcher | None:
+        """Return that of the calling thread or task, if any."""
+
+    def join(self) -> Dispatcher | None:
+        """Like `transaction`, after its queued statements. Refuse a caller that another's has started."""
+
+
 class LockUse:
     """Decides whether the sessions of one store must look for row locks before they write.
 
@@ -279,8 +289,8 @@ class Dispatcher:
     lock_use: LockUse | None = None
     """Set by the session on its own dispatcher."""
 
-    find_block: Callable[[], Dispatcher | None] | None = None
-    """Returns the transaction that the caller has opened with BEGIN. The session sets it at its first one."""
+    blocks: OpenBlocks | None = None
+    """Set by the session at its first BEGIN."""
 
     order: WriteOrder
     """Set by the session."""
@@ -318,7 +328,7 @@ class Dispatcher:
 
     def joined(self) -> Dispatcher:
         """Return the dispatcher for a call of the table API, which takes part in the caller's BEGIN."""
-        return self if self.find_block is None else self.find_block() or self
+        return self if self.blocks is None else self.blocks.join() or self
 
     def refuse_in_block(self, what: str, alternative: str) -> None:
         """Refuse a call that the ROLLBACK of the caller's BEGIN could not undo."""
