@@ -1,11 +1,16 @@
 """Questions between clients always end, long ones go in parts, and long waits are logged."""
 
+import asyncio
+import signal
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
+from subprocess import PIPE, Popen
 
 import pytest
 
 import crescando
+from crescando.certificates import Authority
 from crescando.client.futures.waiting import block, wait
 from crescando.client.locks import foreign, long_waits, questions
 from crescando.client.locks.locker import Locker
@@ -13,6 +18,7 @@ from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
 from crescando.errors import ClosedError, LockNotAvailableError, OperationError
 from tests.nodes.clusters import until
+from tests.scale import full_only
 
 WAIT_S = 60
 
@@ -120,6 +126,51 @@ def test_a_large_rollback_to_a_savepoint_keeps_the_earlier_locks(pair, monkeypat
         holder.sql("SELECT id FROM t WHERE id < 100 FOR UPDATE")
         holder.sql("ROLLBACK TO s")
         assert other.sql("SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED").rows()[:2] == [(2,), (3,)]
+
+
+def test_a_commit_releases_many_locks_in_parts(pair, monkeypatch):
+    monkeypatch.setattr("crescando.client.locks.locker.RELEASED_MAX", 7)
+    with pair[0].begin(locks=True) as holder:
+        holder.sql("SELECT id FROM t FOR UPDATE")
+        holder.sql("UPDATE t SET n = 1 WHERE id = 100")
+    with pair[1].begin(locks=True) as other:
+        assert other.sql("SELECT n FROM t ORDER BY id FOR UPDATE").rows()[-2:] == [(0,), (1,)]
+    until(lambda: not locks_of(pair[0]).queues.name_holders, "no lock is left")
+
+
+HOLDER = """
+import asyncio, sys, crescando
+async def hold():
+    locks = store.advisory_locks()
+    await locks.acquire((7,))
+    while True:
+        print(locks.is_lost, flush=True)
+        input()
+store = crescando.connect(sys.argv[1], tls=sys.argv[2])
+asyncio.run(hold())
+"""
+
+
+@full_only
+def test_a_paused_process_keeps_its_advisory_lock_until_it_is_killed(pair, tmp_path):
+    def is_free():
+        return runner.run(locks.try_acquire((7,)))
+
+    Authority.create(tmp_path).issue("client/app")
+    command = [sys.executable, "-c", HOLDER, pair[0].serve(tls=tmp_path), tmp_path]
+    locks = pair[0].advisory_locks()
+    with Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0) as child, asyncio.Runner() as runner:
+        try:
+            assert child.stdout.readline() == b"False\n"
+            child.send_signal(signal.SIGSTOP)
+            assert not is_free()  # It waits until the manager has given up on the holder.
+            child.send_signal(signal.SIGCONT)
+            child.stdin.write(b"\n")
+            assert (child.stdout.readline(), is_free()) == (b"False\n", False)
+            child.send_signal(signal.SIGSTOP)
+        finally:
+            child.kill()
+        until(is_free, "the lock is free")
 
 
 @pytest.mark.parametrize("is_fenced", [False, True])

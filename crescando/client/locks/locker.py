@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from itertools import chain, islice, repeat
 from typing import Any, Protocol, cast
 
@@ -41,6 +42,9 @@ from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000
 """The locks that a commit lists for other clients. Against those, it relies on validation for the rest."""
+
+RELEASED_MAX = 1 << 20
+"""The locks that `close` releases at once, since the store's thread answers no probe meanwhile."""
 
 _ABSENT: Any = object()
 
@@ -327,6 +331,10 @@ class Locker(Requester):
         `position` is that of a commit which has validated all `rows`. They then pass to the next holders.
         """
         table, queues = self.table, self._queues
+        if len(self.held) > RELEASED_MAX:
+            with suppress(ClosedError):
+                self._close_in_parts(position)
+                return
         with table.mutex:
             self._is_closed, names = True, list(self.held)
             table.writers.pop(self, None)
@@ -358,6 +366,14 @@ class Locker(Requester):
         if (outcome := self._outcome) is not None and not outcome.done():
             table.uninterrupted(lambda: None if outcome.done() else outcome.set_result(position is not None))
         table.wake()
+
+    def _close_in_parts(self, position: int | None) -> None:
+        with self.table.mutex:
+            self._is_closed, names = True, list(islice(self.held, RELEASED_MAX))
+            self._queues.release(self, names)
+            self._queues.grant(names)
+        self.table.backend.call_later(0.0, lambda: self.close(position))
+        self.table.wake()
 
     def _pass_rows(self, granted: Iterable[Wait], position: int) -> None:
         """Pass on the rows as the commit has left them, unless a borrower may have changed them."""

@@ -348,7 +348,7 @@ class LockTable(LockState):
         """Continue under a new identity. Advisory locks have ended with the old one."""
         queues = self.queues
         with self.mutex:
-            for name in [each for each in queues.holders if each[0] == ADVISORY]:
+            for name in [each for each in queues.non_rows if each[0] == ADVISORY]:
                 for holder in list(queues.holders[name]):
                     queues.release(holder, [name])
             queues.on_rejoined()
