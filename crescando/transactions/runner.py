@@ -353,11 +353,29 @@ class StatementRunner:
         if work.home.backend is not work.home.unordered.backend:
             yield work.home.order.barrier()
         skips_duplicates = getattr(sources[0], "skips_duplicates", False)
-        write = partial(write_large, parts=parts, skips_duplicates=skips_duplicates, is_brief=is_brief)
+        # A load would generate the values too, but could not return them.
+        counted, overlay = self._counters_of(table), work.overlays.get(table.name)
+        writes, supplied = (
+            [bound_to(x, counted) for each in parts for x in each],
+            overlay and overlay.supplied_keys,
+        )
+        may_return = work.may_fork and writes[0].shape.kind is Kind.INSERT
+        generation = Generation(
+            work.backend, work.home.current_values, writes, supplied, may_return=may_return
+        )
         try:
+            if generation.is_tentative:
+                complete = (bound_to(each, table) for each in (yield from generation.steps()))
+                parts = [[next(complete) for _ in each] for each in parts]
+            write = partial(write_large, parts=parts, skips_duplicates=skips_duplicates, is_brief=is_brief)
             return (yield from work.staged(table, write, takes_turn=takes_turn))
-        except TableChangedError:
-            raise SchemaChanged from None
+        except Exception as error:
+            generation.conclude(error)
+            if isinstance(error, TableChangedError):
+                raise SchemaChanged from None
+            raise
+        finally:
+            generation.conclude(None)
 
     def _changed_catalog(
         self, error: Exception, schema: TableSchema, overlay: Overlay | None
@@ -418,6 +436,7 @@ class StatementRunner:
             home.current_values,
             [bound_to(x, counted) for x in writes],
             overlay.supplied_keys,
+            may_return=True,
         )
         if generation.is_needed and home.backend is not home.unordered.backend:
             yield home.order.barrier()  # The session's undecided writes may supply keys.
@@ -432,9 +451,12 @@ class StatementRunner:
                 overlay = self.prefetch(parts)
                 n_logged = len(overlay.log)
                 outcomes = yield from self.run(overlay, parts, sources, True)
-        except Exception:
+        except Exception as error:
+            generation.conclude(error)
             yield from generation.settle()
             raise
+        finally:
+            generation.conclude(None)
         if generation.has_keys and (keys := logged_keys(writes, overlay.log[n_logged:])):
             overlay.add_supplied_keys(keys)
             # The application may have seen the generated values, so even a rollback does not return them.

@@ -3,6 +3,7 @@
 import pytest
 
 import crescando
+from crescando.errors import ConflictError
 from crescando.transactions.write_paths import LARGE_ROWS
 
 N_ROWS = 6 * LARGE_ROWS
@@ -34,6 +35,29 @@ def test_after_a_large_write_that_the_snapshot_does_not_see(store, statement):
         store.sql(UPDATE.format(low=4 * LARGE_ROWS, high=N_ROWS))
         transaction.sql(statement.format(low=1, high=N_JOINED))
     assert store.sql("SELECT sum(n) FROM item").rows() == [(1 + 2 * LARGE_ROWS + N_JOINED,)]
+
+
+@pytest.mark.parametrize("other", ["INSERT INTO stock VALUES (100, 0)", "DELETE FROM stock WHERE id = 2"])
+@pytest.mark.parametrize("definition", ["PRIMARY KEY", ""])
+def test_a_merge_depends_only_on_the_keys_of_its_source(definition, other):
+    merge = (
+        "MERGE INTO stock s USING arrivals a ON s.id = a.id "
+        "WHEN MATCHED THEN UPDATE SET n = s.n + a.n WHEN NOT MATCHED THEN INSERT VALUES (a.id, a.n)"
+    )
+    with crescando.open() as store:
+        store.sql(f"CREATE TABLE stock (id INT {definition}, n INT)")
+        store.sql("INSERT INTO stock VALUES (1, 0), (2, 0)")
+        store.sql("CREATE TABLE arrivals AS SELECT id, 5 AS n FROM (VALUES (1), (3)) v (id)")
+        with store.begin(isolation="repeatable read") as transaction:
+            transaction.sql(merge)
+            store.sql(other)
+        assert store.sql("SELECT id, n FROM stock WHERE n > 0 ORDER BY id").rows() == [(1, 5), (3, 5)]
+        store.sql("DELETE FROM stock WHERE id = 3")
+        transaction = store.begin(isolation="repeatable read")
+        transaction.sql(merge)
+        store.sql("INSERT INTO stock VALUES (3, 0)")
+        with pytest.raises(ConflictError):
+            transaction.commit()
 
 
 def test_the_largest_buffered_update_reads_only_its_keys(store):

@@ -245,7 +245,7 @@ def test_a_coroutine_commits_beside_writes_that_always_abort_it(pair):
     [
         "UPDATE parent SET id = -id WHERE id = 3",
         "UPDATE parent p SET id = -p.id FROM child c WHERE p.id = c.id + 2 AND p.n >= 0",
-        "MERGE INTO parent p USING child c ON p.id = c.id + 2 WHEN MATCHED AND p.n >= 0 THEN UPDATE SET id = -3",
+        "MERGE INTO parent p USING child c ON p.id = c.id + 2 WHEN MATCHED THEN UPDATE SET id = -3",
     ],
 )
 def test_a_statement_completes_beside_writes_that_always_abort_it(pair, statement):

@@ -8,7 +8,13 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.execution.backend import Backend, Claim
-from crescando.client.execution.claims import furthest, furthest_of, identities_of, values_of
+from crescando.client.execution.claims import (
+    furthest,
+    furthest_of,
+    identities_of,
+    may_have_applied,
+    values_of,
+)
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -19,12 +25,16 @@ from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
 
+TENTATIVE_MIN = 64
+"""A failed insert returns so many values or more. PostgreSQL would have used only those up to the failure."""
+
 
 class Generation:
     """Reserves a value for each NULL in the identity columns of some writes.
 
     The values follow the keys that the writes have supplied so far, and the `earlier` ones of their
     transaction, by column id. Such values are only claimed (see `claims`), and the caller must `settle` them.
+    If it `may_return` many values after a failure, the caller must also `conclude` it.
 
     Attributes
     ----------
@@ -40,6 +50,8 @@ class Generation:
         current: CurrentValues,
         writes: Sequence[Request],
         earlier: Mapping[int, int] | None = None,
+        *,
+        may_return: bool = False,
     ) -> None:
         self._backend, self._writes = backend, writes
         self._wanted: list[tuple[int, TableSchema, ColumnDef, int, int | None]] = []
@@ -59,6 +71,13 @@ class Generation:
                     current.check_generation(write.schema, column)
                     self._wanted.append((step, write.schema, column, n, key))
         self.is_needed = bool(self._wanted)
+        self.is_tentative = (
+            may_return
+            and self.is_needed
+            and not self.has_keys
+            and sum(x[3] for x in self._wanted) >= TENTATIVE_MIN
+        )
+        self._tentative: list[Claim] = []
 
     @property
     def is_started(self) -> bool:
@@ -70,7 +89,12 @@ class Generation:
         if self._promises is None:
             self._promises = []
             for _, schema, column, n, beyond in self._wanted:
-                if beyond is None:
+                if self.is_tentative:
+                    self._tentative.append(
+                        self._backend.claim_values(schema, column, n, None, is_tentative=True)
+                    )
+                    self._promises.append(self._tentative[-1].values)
+                elif beyond is None:
                     self._promises.append(self._backend.take_values(schema, column, n, None, is_exact=True))
                 else:
                     self._claims.append((column, self._backend.claim_values(schema, column, n, beyond)))
@@ -119,6 +143,13 @@ class Generation:
         """Settle the claims: keep the values up to those `used`, by column id, and return the others."""
         claims, self._claims = self._claims, []
         return [claim.settle((used or {}).get(column.id)) for column, claim in claims]
+
+    def conclude(self, error: BaseException | None) -> None:
+        """Keep the tentative values, unless the writes have failed without effect."""
+        claims, self._tentative = self._tentative, []
+        for each in claims:
+            is_used = may_have_applied(error) and each.values.done() and not each.values.exception()
+            each.settle(each.values.result()[-1] if is_used else None)
 
 
 def with_identities(write: Request, schema: TableSchema, column: ColumnDef, values: range) -> Request:

@@ -53,6 +53,14 @@ class MergeInto(Write, frozen=True):
         """The columns of the target by name, as the values read them."""
         return {name: self.copies[x] for name, x in zip(self.target.names, self.target.fields, strict=True)}
 
+    def matches(self) -> plan.Query | None:
+        """Return the inner join, or None if a clause also concerns the rows of the target outside it."""
+        if any(each.match is Match.TARGET_ONLY for each in self.clauses):
+            return None
+        joined = plan.Join(self.target, self.source, "INNER")
+        matched = walk.filtered(joined, walk.conditions(self.on), self.location)
+        return selecting(matched, [Literal(True)], self.location)
+
     def as_query(self) -> plan.Query:
         """Return a query with the inputs of the statement and the types of its RETURNING list."""
         stored = self.target_copies

@@ -5,7 +5,8 @@ If those are few, the query reads only their rows, so that writers of other rows
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 from crescando.client.data.answer import Answer
@@ -37,13 +38,26 @@ class _JoinKeys(NamedTuple):
     can_change: bool
 
 
-class RestrictedQuery:
-    """The plan of a `JoinedInput`."""
+class Narrowing(NamedTuple):
+    """The inner `join` that has all the rows of the target that a query needs, or None if it needs others.
 
-    def __init__(self, context: PlanContext, query: plan.Query, target: plan.Scan) -> None:
-        self._context, self._query = context, query
+    `with_test` returns the query for those rows of the target that pass a test.
+    """
+
+    join: plan.Query | None
+    with_test: Callable[[Expr], plan.Query]
+
+
+class RestrictedQuery:
+    """The plan of a write's query. Without a `Narrowing`, that must be an inner join with the target."""
+
+    def __init__(
+        self, context: PlanContext, query: plan.Query, target: plan.Scan, narrowing: Narrowing | None = None
+    ) -> None:
+        self._context, self._narrowing = context, narrowing or Narrowing(query, partial(_filtered, query))
         self.whole, self.is_repeatable = plan_part(context, query), is_repeatable(query)
-        self._keys = _join_keys(context, query, target)
+        join = self._narrowing.join
+        self._keys = None if join is None else _join_keys(context, join, target)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """Run the query for the current keys, unless they are many or of another type."""
@@ -56,9 +70,7 @@ class RestrictedQuery:
         if len(found) > KEYS_MAX or not (own is other or (own.is_integer and other.is_integer)):
             return None
         test = InList(keys.column, tuple(normalise(key) for (key,) in found.rows()) or (None,))
-        restricted = plan_part(
-            self._context, self._query.with_root(walk.with_row_filter(self._query, [test]))
-        )
+        restricted = plan_part(self._context, self._narrowing.with_test(test))
 
         def if_complete(plans: Plans) -> Answer | None:
             of_keys, of_rows = plans
@@ -75,6 +87,10 @@ class RestrictedQuery:
             return on_one_state([keys.query, restricted], run, params, if_complete, only_read=False)
         answer: Answer = restricted.run(run, params)
         return answer
+
+
+def _filtered(query: plan.Query, test: Expr) -> plan.Query:
+    return query.with_root(walk.with_row_filter(query, [test]))
 
 
 def _join_keys(context: PlanContext, query: plan.Query, target: plan.Scan) -> _JoinKeys | None:

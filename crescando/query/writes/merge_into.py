@@ -64,6 +64,6 @@ class MergePlan(WritePlan):
         facts = facts_of(run, self.schema, is_large=lambda: False)
         return [
             f"Merge into {self.schema.name} ({actions}), in one transaction with its query",
-            *indented(self._requests.query.explain(run, params)),
+            *indented(self._requests.query.whole.explain(run, params)),
             write_paths.describe(facts, is_transaction=run.dispatcher.is_transaction, may_grow=True),
         ]

@@ -12,6 +12,7 @@ from contextlib import suppress
 from itertools import islice
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.batches import combine_writes, writes_of
@@ -24,19 +25,20 @@ from crescando.engine.write_results import Count
 from crescando.errors import CrescandoError, TableChangedError
 from crescando.expressions.binder.template import Params, Template
 from crescando.expressions.draws import has_draws
-from crescando.expressions.expression import ColumnName
+from crescando.expressions.expression import ColumnName, Expr, connect
 from crescando.expressions.values.columns import take
 from crescando.protocol.requests import Request, WriteOutcome
-from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.building import selecting
 from crescando.query.logical.merge_into import MergeInto
-from crescando.query.logical.volatility import is_repeatable, is_volatile
+from crescando.query.logical.plan import Query
+from crescando.query.logical.volatility import is_volatile
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.input_order import PROPOSED
+from crescando.query.writes.join_keys import Narrowing, RestrictedQuery
 from crescando.query.writes.listed_rows import ListedRows, row_hashes
 from crescando.query.writes.merge_input import MergeInput, MergePage
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
@@ -66,7 +68,15 @@ class MergeRequests:
         self._calls = EffectSteps.of_outputs(self._input.query)
         self._numbers_source = numbered is merge.source
         query = self._calls.input if self._calls else self._input.query
-        self.query, self._is_repeatable = plan_part(parts.context, query), is_repeatable(query)
+
+        def with_test(test: Expr) -> Query:
+            narrowed = replace(merge, on=connect("and", merge.on, test))
+            selected = MergeInput(narrowed, self._old_columns, parts.returning.foreign, numbered).query
+            return calls.input if (calls := EffectSteps.of_outputs(selected)) else selected
+
+        # A commit then validates only the rows with the source's keys. Row numbers need all rows.
+        narrowing = Narrowing(None if numbered is merge.target else merge.matches(), with_test)
+        self.query = RestrictedQuery(parts.context, query, merge.target, narrowing)
         # The columns are bound as ``c = c``; `ListedRows` substitutes their values.
         unchanged = tuple((name, ColumnName(name)) for name in parts.assigned)
         templates = Template(Kind.DELETE, None), Template(Kind.UPDATE, None, assignments=unchanged)
@@ -129,7 +139,7 @@ class MergeRequests:
             strength,
             stored_rows,
             self._old_columns,
-            is_repeatable=self._is_repeatable,
+            is_repeatable=self.query.is_repeatable,
             rows_max=n_rows_max,
         )
         return answers[0]

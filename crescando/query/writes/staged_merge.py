@@ -14,10 +14,9 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag
 from crescando.engine.statement.shape import Kind
-from crescando.expressions.expression import Literal
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
-from crescando.query.logical import plan, walk
+from crescando.query.logical import walk
 from crescando.query.logical.building import selecting
 from crescando.query.logical.row_keys import keyed_merge
 from crescando.query.writes.merge_input import ChangedRows, MergeInput
@@ -26,7 +25,6 @@ from crescando.query.writes.merge_returning import MergeResult
 from crescando.query.writes.staged import exceeds_small_path, large_change, query_pages, record_selection
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.tree import Match
 from crescando.transactions import write_paths
 from crescando.transactions.merging.effects import Effects
 from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
@@ -110,11 +108,8 @@ class _Staging:
         if changed.has_repeats:
             raise repeated_row_error(parts.table)
         self._attempt.supplied = self._supplied
-        if all(each.match is not Match.TARGET_ONLY for each in merge.clauses):
-            joined = plan.Join(merge.target, merge.source, "INNER")
-            matched = walk.filtered(joined, walk.conditions(merge.on), merge.location)
-            rows_query = selecting(matched, [Literal(True)], merge.location)
-            record_selection(self._attempt, self._run, parts.context, rows_query, merge.target, self._params)
+        if (matches := merge.matches()) is not None:
+            record_selection(self._attempt, self._run, parts.context, matches, merge.target, self._params)
         return result
 
     def _insert(self, index: int, rows: ChangedRows) -> Columns:

@@ -103,6 +103,8 @@ class SessionOrder:
         """Whether a write has supplied identity keys since the queue was last empty."""
         self._claiming: AtomicWrite | None = None
         """The last write in `_sent` that may move an identity counter."""
+        self._tentative: tuple[Generation, Pending] | None = None
+        """The latest insert that returns its identity values if it fails."""
         self._running: AtomicWrite | None = None
         self._apart: list[AtomicWrite] = []
         """The large writes that have left the queue."""
@@ -115,8 +117,16 @@ class SessionOrder:
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""
-        generation = Generation(self._backend, self._session.current_values, writes_of(request))
+        if self._tentative is not None and self._tentative[1].done():
+            _conclude(*self._tentative)
+            self._tentative = None
+        # Values that returned behind those of a pipelined insert would be issued out of order.
+        current, may_return = self._session.current_values, self._tentative is None
+        generation = Generation(self._backend, current, writes_of(request), may_return=may_return)
         if generation.is_needed:
+            if generation.is_tentative:
+                self._tentative = generation, pending
+                pending.add_done_callback(partial(_conclude, generation))
             awaited = [] if self._has_keys else generation.start()
             if not generation.is_started or any(not each.done() or each.exception() for each in awaited):
                 self._enqueue(_Generating(generation, request, pending), has_keys=generation.has_keys)
@@ -186,8 +196,10 @@ class SessionOrder:
                 if (speculation := speculation_of(self._unordered, request, pending)) is not None:
                     return self._sending(speculation, pending)
             return AtomicWrite(self._unordered, request, pending, generation, is_estimated=is_estimated)
-        except Exception:
+        except Exception as error:
             generation.settle()
+            generation.conclude(error)
+            self._tentative = None
             raise
 
     def _count_unselective(self, pending: Pending) -> int:
@@ -496,6 +508,10 @@ class SessionOrder:
 def _is_statement(request: Request) -> bool:
     """Return whether an operation is the application's, rather than a step of a commit or a load."""
     return not (request.entry or request.load) and type(request.shape) is Shape
+
+
+def _conclude(generation: Generation, write: Pending) -> None:
+    generation.conclude(write.exception())
 
 
 def _measurable(entry: _Entry) -> Sequence[Request]:
