@@ -8,7 +8,7 @@ from typing import cast
 
 from crescando.locking.messages import HOLDER_LOCKS_MAX, MARKER_KEY, Blocker, ListedWait, Lock, Release, Space
 from crescando.locking.modes import LockMode, LockStrength
-from crescando.locking.queues import LockQueues, Name, NameWait, TableWait, Wait
+from crescando.locking.queues import Holder, LockQueues, Name, NameWait, TableWait, Wait
 from crescando.locking.sessions import RemoteHolder
 from crescando.types import ProcessId
 
@@ -73,12 +73,22 @@ class LockRecords(LockQueues):
         return names
 
     def rivals(self, holder: RemoteHolder) -> list[RemoteHolder]:
-        """Return the holders in other clients whose locks conflict with those of a reported one."""
+        """Return the holders in other clients whose locks conflict with those of a reported one.
+
+        A requester shares a name with its implicit holder until it has had that examined, so such a pair
+        does not count if the reporting client has kept its locks without a gap.
+        """
+
+        def is_transient(table: int, other: Holder) -> bool:
+            marker = table, MARKER_KEY
+            return holder.session.is_continuous and (marker in holder.held or marker in other.held)
+
         others = [
             other
             for name, strength in holder.held.items()
             for other, held in self.holders[name].items()
             if strength + held >= LockStrength.UPDATE and not (holder.is_weak and other.is_weak)
+            if not is_transient(name[0], other)
         ]
         for table, mode in holder.tables:
             others += self.holders_for(TableWait(holder, table, mode, since_s=inf))

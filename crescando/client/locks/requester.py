@@ -304,7 +304,8 @@ class Requester(ClientHolder):
                     return waiter.row
                 self._begin(wait, self._settings.timeout_s if has_timeout else 0.0)
             yield from self._await(wait)
-            is_examined = not is_central and waiter.reply is None
+            # A large write can have claimed the name during the wait.
+            is_examined = not (is_central or waiter.reply or (table.implicit and self._unexamined_by(name)))
             if is_examined or (yield from examination.admits([name], waiter.reply)):
                 return waiter.row
 
