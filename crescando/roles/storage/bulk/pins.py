@@ -241,7 +241,8 @@ class PinManager:
             for client in state.keepers & departed:
                 self._drop_keeper(state, client, now_s)
             dead = state.disconnected & departed - {sender}  # A client that leaves sends that itself.
-            state.disconnected -= departed
+            # This also drops an identity that kept the pin again before it learned of its expulsion.
+            state.disconnected = set(filter(after.is_member, state.disconnected))
             if dead and not (state.keepers or state.disconnected):
                 self._end(pin, f"its client {min(dead)} has ended or lost its connection")
 

@@ -60,6 +60,16 @@ def test_a_pin_outlasts_one_of_two_keepers():
     assert is_held_after(desk, DAY_S)
 
 
+def test_a_former_identity_does_not_keep_the_pin_of_a_dead_client():
+    desk = keeping(ALICE)
+    expel(desk, ALICE)
+    for identity in (ALICE, BOB):
+        desk.ask(KeepPin(PIN), identity)
+        desk.core.on_disconnected(identity, desk.now_s)
+    expel(desk, BOB, 2)
+    assert not is_held_after(desk, 0.0)
+
+
 def leave(desk):
     desk.core.on_disconnected(ALICE, desk.now_s)
     desk.deliver(ALICE, 4, encode_message(Leave(ALICE)))
