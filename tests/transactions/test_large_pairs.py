@@ -4,7 +4,7 @@ import pytest
 
 from crescando.client.locks import requester
 from crescando.transactions import write_paths
-from crescando.transactions.buffer import locking_overlay
+from crescando.transactions.buffer import locking_overlay, lookups
 from crescando.transactions.locks import claims
 from tests.scale import quick_cases, quick_cover
 from tests.transactions.test_cluster_locks import blocked, count_requests, pair, pool, stack  # noqa: F401
@@ -57,6 +57,7 @@ def small_limits(monkeypatch):
         monkeypatch.setattr(write_paths, name, 50)
     monkeypatch.setattr(requester, "TOGETHER_MIN", 64)
     monkeypatch.setattr(requester, "ATTEMPT_MAX", 16)
+    monkeypatch.setattr(lookups, "RANGE_MIN", 8)
     monkeypatch.setattr(claims, "FETCHED_MAX", 8)
     monkeypatch.setattr(locking_overlay, "WRITTEN_KEYS_MAX", 8)
 

@@ -143,24 +143,31 @@ def in_parts(names: Iterable[Name]) -> Iterator[list[Name]]:
         yield part
 
 
-def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
-    """Return the row locks that all other transactions hold in a table."""
+def remote_locks(locker: Asker, table: int, clients: Sequence[ProcessId]) -> Steps[Locks]:
+    """Return the row locks that some other clients hold in a table."""
     locks = Locks()
 
     def add_remote(client: ProcessId, body: bytes) -> None:
         for name, number, strength in _decode_answer(body).locks:
             locks.setdefault(_restored(name), {})[client, number] = strength
 
+    if clients:
+        question = encode(LockQuestion(table, locker.number, accepts_parts=True))
+        yield (asked := locker.questions.ask(_LOCKS, question, clients, on_part=add_remote))
+        for client, body in asked.result().items():
+            add_remote(client, body)
+    return locks
+
+
+def locks_of_others(locker: Asker, table: int) -> Steps[Locks]:
+    """Return the row locks that all other transactions hold in a table."""
+    locks = yield from remote_locks(locker, table, (yield from locker.sharers(table)))
+
     def add_local(part: Locks) -> None:
         for name in part.keys() & locks.keys():
             part[name] |= locks[name]
         locks.update(part)
 
-    if clients := (yield from locker.sharers(table)):
-        question = encode(LockQuestion(table, locker.number, accepts_parts=True))
-        yield (asked := locker.questions.ask(_LOCKS, question, clients, on_part=add_remote))
-        for client, body in asked.result().items():
-            add_remote(client, body)
     yield from _local_locks(locker.questions.state, table, locker, add_local)
     return locks
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import batched
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.foreign import examine_everywhere
+from crescando.client.locks.foreign import examine_everywhere, remote_locks
 from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
@@ -252,14 +252,25 @@ class Requester(ClientHolder):
         yield from self.acquire(marker_of(table), LockStrength.KEY_SHARE)
         if not self._take_here(names, strength, has_marker=True):
             return False
-        coverage = yield from examine_everywhere(self, names, (yield from self.sharers(table)))
-        if all(held + strength < LockStrength.UPDATE for held, _ in coverage.values()):
+        if all(each + strength < LockStrength.UPDATE for each in (yield from self._rival_strengths(names))):
             return True
         self.weaken(dict.fromkeys(names))
         with self.table.mutex:
             for each in self.table.implicit_besides(self, table):
                 each.examined = set()  # They can now receive these locks.
         return False
+
+    def _rival_strengths(self, names: Sequence[Name]) -> Steps[list[LockStrength]]:
+        """Return how strongly other transactions hold those of many names that they hold."""
+        table = names[0][0]
+        reply = (yield from self._try_centrally(Trial(self, table, [], n_wanted=0))) or Granted(0)
+        # A client with few locks, none of them implicit, lists those faster than it receives the names.
+        listing = [x for x in reply.others if x not in reply.examiners and reply.n_locked < len(names)]
+        locks = yield from remote_locks(self, table, listing)
+        asked = [x for x in dict.fromkeys((*reply.examiners, *reply.others)) if x not in listing]
+        coverage = yield from examine_everywhere(self, names, asked)
+        listed = (held for name in locks.keys() & names for held in locks[name].values())
+        return [*listed, *(held for held, _ in coverage.values())]
 
     def _take_here(self, names: Sequence[Name], strength: LockStrength, *, has_marker: bool) -> bool:
         queues, table = self._queues, names[0][0]

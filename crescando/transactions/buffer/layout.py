@@ -295,6 +295,12 @@ class TableLayout:
                 return condition("and", listed, where), (*parameters, tuple(dict.fromkeys(values)))
         return where, parameters
 
+    def between(self, index: int, low: int, high: int) -> Predicate:
+        """Return a predicate for a range of an integer column, which storage tests faster than a list."""
+        column = self.refs[index]
+        first, last = (Parameter(at, literal_type(column.type)) for at in range(2))
+        return conjunction([condition(">=", column, first), condition("<=", column, last)]), (low, high)
+
     def equal(self, indices: Sequence[int]) -> Term | None:
         """Return the predicate that compares some columns with as many parameters."""
         return conjunction(_tests("=", [self.refs[index] for index in indices]))

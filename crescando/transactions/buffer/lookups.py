@@ -13,7 +13,7 @@ from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection, Shape, Term
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.protocol.requests import Request
-from crescando.transactions.buffer.layout import Parts, TableLayout, Values, inputs_of, projector
+from crescando.transactions.buffer.layout import Parts, Predicate, TableLayout, Values, inputs_of, projector
 from crescando.transactions.buffer.reads import RecordedRead, check_shape
 from crescando.types import FULL_RING
 
@@ -22,6 +22,9 @@ Found = dict[Values, list[Values]]
 
 ROUTED_MAX = 1 << 16
 """More keys are read from the whole ring, since placing each would take longer than the scan."""
+
+RANGE_MIN = 1 << 11
+"""So many consecutive integers are read as a range."""
 
 
 class Lookup:
@@ -75,7 +78,8 @@ class Lookup:
         if len(values) == 1 and self._equal is not None:
             (parameters,), where = values, self._equal
         else:
-            where, parameters = layout.among(self.indices, list(zip(*values, strict=True)), seed)
+            columns = list(zip(*values, strict=True))
+            where, parameters = self._consecutive(columns) or layout.among(self.indices, columns, seed)
         key = len(values) == 1, len(parameters), is_check
         if (shape := self._shapes.get(key)) is None:
             shape = layout.shape(Kind.READ, where, projections=self._projections)
@@ -83,6 +87,15 @@ class Lookup:
                 check_shape(shape, where, self._terms, len(parameters)) if is_check else shape
             )
         return shape, (*parameters, seed) if is_check else parameters
+
+    def _consecutive(self, columns: Sequence[Values]) -> Predicate | None:
+        """Return the range that has exactly these values, if they are many integers without a gap."""
+        if len(values := columns[0]) < RANGE_MIN or isinstance(self.indices, ComputedKey) or len(columns) > 1:
+            return None
+        if not self.layout.types[self.indices[0]].is_integer or set(map(type, values)) != {int}:
+            return None
+        low, high = min(values), max(values)
+        return self.layout.between(self.indices[0], low, high) if high - low + 1 == len(set(values)) else None
 
     def read(
         self, values: Collection[Values], seed: int, *, is_check: bool = False, is_routed: bool = True

@@ -26,8 +26,6 @@ from crescando.client.integrity.keys import with_nulls
 from crescando.engine.expressions.row_hash import WORD, hash_each
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.row_keys import identifying_key, with_row_key
-from crescando.engine.statement.shape import Parameter
-from crescando.expressions.parameters import literal_type
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
@@ -37,7 +35,6 @@ from crescando.transactions.buffer.layout import (
     Predicate,
     TableLayout,
     Values,
-    condition,
     conjunction,
     layout_of,
     projector,
@@ -153,8 +150,7 @@ def dense_range(layout: TableLayout, keys: Sequence[Sequence[Any]]) -> Predicate
     low, high = min(values), max(values)
     if high - low >= 2 * len(values):
         return None
-    first, last = (Parameter(at, literal_type(key.type)) for at in range(2))
-    return conjunction([condition(">=", key, first), condition("<=", key, last)]), (low, high)
+    return layout.between(layout.key_indices[0], low, high)
 
 
 def read_forks(sender: Sender, read: Request, forks: Sequence[int | None]) -> Steps[list[ReadOutcome]]:
