@@ -8,6 +8,7 @@ from typing import Any, NoReturn, cast
 
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
+from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.protocol.requests import Request
@@ -88,6 +89,10 @@ class BlockHome(Dispatcher):
     def check_usable(self) -> None:
         """See `Dispatcher.check_usable`."""
         self._session.check_usable()
+
+    def spawn(self, steps: Steps[None], name: str) -> None:
+        """See `Dispatcher.spawn`."""
+        self._session.spawn(steps, name)
 
 
 class _RefusingWrites(Dispatcher):

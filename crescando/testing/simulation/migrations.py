@@ -8,12 +8,12 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
 
 from crescando.errors import OperationError, SpecError, StatementError
+from crescando.session.interactive import SerializableTransaction
 from crescando.session.store import Session
 from crescando.testing.checks import migrations
 from crescando.testing.checks.checkers import Violations
@@ -68,8 +68,6 @@ class _MigrationRun(SessionRun):
                 is_last = self._attempt(session, connection, n + 1) and is_ending
             except OperationError, SpecError, StatementError:
                 self.world.count("failed_migrations")
-                with suppress(OperationError, StatementError):
-                    session.sql("ROLLBACK")
                 blocking.sleep(time.sleep, PAUSE_S)
 
     def _audit(self, session: Session, app: str) -> int:
@@ -88,11 +86,16 @@ class _MigrationRun(SessionRun):
         return n
 
     def _attempt(self, session: Session, connection: SimulatedBackend, n: int) -> bool:
-        *statements, commit = migrations.migration(connection.name, n)
-        for statement in statements:
-            session.sql(statement)
+        transaction = session.begin()
+        try:
+            return self._migrate_in(transaction, connection, n)
+        finally:
+            transaction.rollback()
+
+    def _migrate_in(self, transaction: SerializableTransaction, connection: SimulatedBackend, n: int) -> bool:
+        for statement in migrations.migration(connection.name, n)[1:-1]:
+            transaction.sql(statement)
         if connection.rng.random() < 0.15:
-            session.sql("ROLLBACK")
             self.world.count("rollbacks")
             return False
         self._submitted[connection.name] = n
@@ -101,7 +104,7 @@ class _MigrationRun(SessionRun):
                 connection.rng.uniform(0, self._commit_s), partial(self._inject, self._aimed.pop())
             )
         start_s = self.world.time.now_s()
-        session.sql(commit)
+        transaction.commit()
         self._commit_s = min(self._commit_s, self.world.time.now_s() - start_s)
         self._acknowledged[connection.name] = n
         self.world.count("migrations")

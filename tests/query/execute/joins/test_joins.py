@@ -314,8 +314,8 @@ def test_a_write_between_the_recorded_reads_and_the_join_is_noticed(store, clust
         return real(*arguments)
 
     monkeypatch.setattr(scheduler.JoinScheduler, "_run_alone", run_alone)
-    with store.begin() as transaction:
-        assert (transaction.sql(SUM, ("a",)).rows(), duckdb.called) == ([(25, 1225)], True)
+    rows = store.run_transaction(lambda transaction: transaction.sql(SUM, ("a",)).rows())
+    assert (rows, duckdb.called) == ([(25, 1225)], True)
 
 
 def test_a_snapshot_joins_its_own_versions(store, duckdb):
