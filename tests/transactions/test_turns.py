@@ -21,6 +21,7 @@ from crescando.transactions.forks.tables import ForkedTables
 from crescando.transactions.runner import StatementRunner
 from crescando.transactions.sender import Sender
 from tests.nodes.clusters import until
+from tests.scale import full_only
 
 pytestmark = pytest.mark.real_thresholds
 
@@ -35,7 +36,7 @@ def _turns_without_a_clock(monkeypatch):
     monkeypatch.setattr(write_paths, "LARGE_ROWS", 10)
 
 
-@pytest.fixture(params=["one client", "two clients"])
+@pytest.fixture(params=["one process", pytest.param("remote", marks=full_only)])
 def pair(request, tmp_path):
     with ExitStack() as stack:
         store = stack.enter_context(crescando.open())
@@ -43,7 +44,7 @@ def pair(request, tmp_path):
         store.sql("INSERT INTO parent SELECT i, 0 FROM generate_series(1, 30) s (i)")
         store.sql("CREATE TABLE child (id INT PRIMARY KEY, parent INT REFERENCES parent)")
         store.sql("INSERT INTO child VALUES (1, 1)")
-        if request.param == "one client":
+        if request.param == "one process":
             yield store, stack.enter_context(store.session("other"))
         else:
             Authority.create(tmp_path).issue("client/app")

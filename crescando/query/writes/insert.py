@@ -343,6 +343,9 @@ class InsertPlan(WritePlan):
             may_be_refused = self.schema.global_key and (self._kind is Kind.UPSERT or self.skips_duplicates)
             is_own = not may_be_refused and session.can_load(self.schema)
         fits_message = fits(partial(write_paths.fits_request, session))
+        if not (fits_message or is_own or is_busy):
+            run.catalog()  # Staging does not keep the rows, so it would have to wait for an unknown fork.
+            is_busy = write_paths.is_busy(session.catalog(), self.schema, inserts=True)
         if not (fits_message or is_own) and (is_busy or (self.is_plain and session.is_transaction)):
             buffered = session.buffered_writes() if isinstance(session, TransactionDispatcher) else ()
             fits_message = fits(partial(write_paths.fits_buffer, session, buffered))
