@@ -31,6 +31,7 @@ from crescando.query.locks.rows import MOVES_MAX, LockInput, always_moving, lock
 from crescando.query.locks.skipping import GROWTH, Skipping
 from crescando.query.locks.stored import by_table, existing, identities, taken, tuples
 from crescando.query.logical.locks import LockedTable
+from crescando.schema import ColumnDef
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
 
@@ -49,6 +50,8 @@ class _Cursor:
     ----------
     first : Answer
         The result of the input when the cursor was opened.
+    columns : list of tuple of ColumnDef
+        Those that it has read of each locked table.
     window : int or None
         The limit with which the candidates were read, if there may be further ones.
     n_offset, n_left : int
@@ -62,6 +65,7 @@ class _Cursor:
     """
 
     first: Answer
+    columns: list[tuple[ColumnDef, ...]]
     seed: int
     window: int | None
     n_offset: int
@@ -88,6 +92,8 @@ class Fetch:
         cursor = fetches.state
         assert isinstance(cursor, _Cursor)
         self._cursor, n_wanted, width = cursor, fetches.n_wanted, self._lock.width
+        if self._columns() != cursor.columns or len(self._lock.input.names) != len(cursor.first.names):
+            raise _altered()
         self._lock_next(n_wanted if cursor.n_left is None else min(n_wanted, cursor.n_left))
         ready = cursor.ready or [taken(cursor.first._columns, np.arange(0))]
         columns = [concatenate([rows[at] for rows in ready]) for at in range(len(ready[0]))]
@@ -100,12 +106,20 @@ class Fetch:
         lock_tables(self._run, self._lock.tables)
         window = None if limit is None or self._has_written() else offset + limit + SPARE_ROWS
         first = self._source.read(self._run, self._values, window)
-        seed = int.from_bytes(self._transaction.nonce()[:7])
-        self._cursor = cursor = _Cursor(first, seed, window if len(first) == window else None, offset, limit)
+        seed, window = int.from_bytes(self._transaction.nonce()[:7]), window if len(first) == window else None
+        self._cursor = cursor = _Cursor(first, self._columns(), seed, window, offset, limit)
         if len(first):
             cursor.pending.append(first._columns)
             cursor.versions.add(self._versions(first._columns))
         return cursor
+
+    def _columns(self) -> list[tuple[ColumnDef, ...]]:
+        return [tuple(map(each.schema.column, each.columns)) for each in self._lock.tables]
+
+    def _comparable(self, answer: Answer) -> Answer:
+        if answer.types != self._cursor.first.types:
+            raise _altered()
+        return answer
 
     def _has_written(self) -> bool:
         """Return whether the tables may have own rows, which a later read could not tell from newer ones."""
@@ -205,7 +219,7 @@ class Fetch:
         if not is_stale.any():
             return True
         changed = set(self._source.rows_of(taken(part, np.flatnonzero(is_stale))))
-        fresh = self._source.read_among(self._run, self._values, changed)._columns
+        fresh = self._comparable(self._source.read_among(self._run, self._values, changed))._columns
         successors: dict[int, list[int]] = {}
         for at, identity in enumerate(self._identities(fresh).tolist(), len(is_stale)):
             successors.setdefault(identity, []).append(at)
@@ -228,7 +242,7 @@ class Fetch:
 
     def _read_again(self, window: int | None) -> None:
         """Replace the candidates by the current result, without the rows that the cursor has passed."""
-        cursor, answer = self._cursor, self._source.read(self._run, self._values, window)
+        cursor, answer = self._cursor, self._comparable(self._source.read(self._run, self._values, window))
         hashes, passed = self._identities(answer._columns), Counter(cursor.passed.ascending().tolist())
         is_pending = np.ones(len(hashes), np.bool_)
         for at in np.flatnonzero(positions_in(cursor.passed.ascending(), hashes) >= 0).tolist():
@@ -246,3 +260,8 @@ class Fetch:
 
     def _hashes(self, columns: Rows) -> Hashes:
         return hashes_of(columns, self._cursor.seed) if len(columns[0]) else np.zeros(0, np.uint64)
+
+
+def _altered() -> StatementError:
+    message = "a table of the cursor has been altered since it was opened; declare the cursor again"
+    return StatementError(message, sqlstate="55006")

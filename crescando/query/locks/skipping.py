@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.integrity.key_changes import without_nulls
+from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in, without_nulls
 from crescando.client.locks.held import KEYS_MAX
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.statement.shape import Column
@@ -31,6 +31,9 @@ class Skipping:
         assert isinstance(run.dispatcher, TransactionDispatcher)
         self._run, self._transaction, self._lock = run, run.dispatcher, lock
         self._skips = any(each.lock.wait == "skip locked" for each in lock.tables)
+        self._known = [HashBag() for _ in lock.tables]
+        """For each table, the hashes of the rows that were held, which a wider search meets again."""
+        self._seed = int.from_bytes(run.dispatcher.nonce()[:7])
         self._spare_max, self._n_passed, self._is_crowded = FEW_ROWS, 0, False
 
     @property
@@ -92,16 +95,18 @@ class Skipping:
 
     def _held(self, columns: Sequence[Column], wait: str) -> list[tuple[LockedTable, Mask]]:
         masks = []
-        for table, own in by_table(self._lock, columns):
+        for known, (table, own) in zip(self._known, by_table(self._lock, columns), strict=True):
             if table.lock.wait != wait:
                 continue
-            keys, is_held = identities(table, own), np.zeros(len(own[0]), np.bool_)
-            present = np.arange(len(is_held))
+            hashes = hashes_of(keys := identities(table, own), self._seed)
+            is_held = positions_in(known.ascending(), hashes) >= 0
+            is_unknown = ~is_held
             if table.is_optional:
-                present = np.flatnonzero(np.logical_or.reduce([without_nulls([x], len(x)) for x in keys]))
-            if len(present):
-                listed = tuple([each.to_list() for each in taken(keys, present)])
+                is_unknown &= np.logical_or.reduce([without_nulls([each], len(each)) for each in keys])
+            if len(asked := np.flatnonzero(is_unknown)):
+                listed = tuple([each.to_list() for each in taken(keys, asked)])
                 flight = self._transaction.find_held(table.schema, listed, table.lock.strength)
-                is_held[present] = result_of(self._run, flight)
+                is_held[asked] = result_of(self._run, flight)
+                known.add(hashes[is_held & is_unknown])
             masks.append((table, is_held))
         return masks

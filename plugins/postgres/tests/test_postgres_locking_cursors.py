@@ -175,3 +175,10 @@ def test_a_portal_locks_the_rows_of_each_execute(server, stack):
             client.send(execute("p", n_rows), SYNC)
             assert [kind for kind, _ in client.receive(b"Z")].count(b"D") == n_sent
             assert len(outcome(other, f"{JOBS} FOR UPDATE SKIP LOCKED")) == n_free
+
+
+def test_a_cursor_fails_once_its_table_has_other_columns(server, stack):
+    database = Database(stack, server.conninfo, "PRIMARY KEY")
+    star = "DECLARE c CURSOR FOR SELECT * FROM job ORDER BY id FOR UPDATE"
+    for change in "ADD extra int", "ALTER name TYPE int USING 0":
+        assert database.play([star, "FETCH c", f"ALTER TABLE job {change}", "FETCH c"])[-1][1] == "55006"
