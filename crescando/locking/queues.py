@@ -223,7 +223,7 @@ class LockQueues:
             return self.blockers(wait.holder, wait.name, wait.strength)
         if isinstance(wait, LoggedWait):
             return [] if wait.owner is None else [wait.owner]
-        # The strongest lock stands for its party, since expiring a weaker one would not end the wait.
+        # The strongest lock stands for its party, since the end of a weaker one would not end the wait.
         modes = self.table_holders.get(wait.table, {})
         holders = [x for mode in sorted(modes.keys() & wait.mode.conflicts) for x in modes[mode]]
         by_party = {x.party: x for x in holders}
