@@ -206,6 +206,13 @@ def begin_and_commit(on):
 
 
 @kind("accounts")
+def block_of_a_thread(on):
+    on.store.sql("BEGIN")
+    on.store.table("accounts").update(None, "n = n + 1").result()
+    on.store.sql("COMMIT")
+
+
+@kind("accounts")
 def commit_nowait(on):
     on.locking.sql_nowait("BEGIN")
     on.locking.sql_nowait("UPDATE accounts SET n = n + 1").result()
@@ -367,7 +374,7 @@ class Writer:
         """Name the work that is left, without making a request that could set it going."""
         dispatcher = self.store._dispatcher
         backend = dispatcher.unordered.backend
-        executors = [each._executors.core for each in self._sessions if each._executors.core]
+        executors = [core for each in self._sessions for core in each._blocks.cores()]
         reserves = list(backend.reserves.by_key.values())
         found = {
             "statements": any(not x.done() for each in executors for x in [*each._queued, *each._commits]),
