@@ -17,6 +17,9 @@ ADDITIONS = [
     Addition("catalog.SourceFunction.oid", 12, _FOLLOWED),
     Addition("catalog.SourceObjects.unset_settings", 12, _FOLLOWED),
     Addition("client.LockQuestion.accepts_parts", 12, _ANSWERS),
+    Addition(
+        "client:tuple[int,RowKeys]", 12, "An older client answers a question on this topic with nothing."
+    ),
     Addition("locking.Answer.error", 12, _ANSWERS),
     Addition("locking.Answer.is_partial", 12, _ANSWERS),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),

@@ -196,10 +196,11 @@ class Fetch:
 
     def _self_written(self, locked: Rows) -> Mask:
         """Return which rows the transaction has written since it opened the cursor. PostgreSQL omits them."""
-        is_own = positions_in(self._cursor.versions.ascending(), self._versions(locked)) < 0
         if not self._transaction.has_written:
-            return np.zeros_like(is_own)
-        newer = np.flatnonzero(is_own)
+            return np.zeros(len(locked[0]), np.bool_)
+        is_own = positions_in(self._cursor.versions.ascending(), self._versions(locked)) < 0
+        if not len(newer := np.flatnonzero(is_own)):
+            return is_own
         try:
             is_own[newer] = self._stale(taken(locked, newer), is_committed=True)
         except StatementError:

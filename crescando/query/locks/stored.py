@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.execution.handles import StepsHandle, read_together
@@ -68,6 +69,8 @@ def tuples(columns: Sequence[Column]) -> list[Values]:
 
 def taken(columns: Sequence[Column], indexes: I64) -> list[Column]:
     """Return some rows of some columns."""
+    if len(columns) and len(indexes) == len(columns[0]) and (indexes == np.arange(len(indexes))).all():
+        return list(columns)
     return [take(each, indexes) for each in columns]
 
 
