@@ -481,8 +481,8 @@ class Requester(ClientHolder):
         with self.table.mutex:
             self._received = self._received.union(names)
         try:
-            for part in map(list, batched(names, ATTEMPT_MAX, strict=False)):
-                trial = Trial(self, part[0][0], part, strength, n_wanted=len(part), skips=True)
+            for part in batched(names, ATTEMPT_MAX, strict=False):
+                trial = Trial(self, part[0][0], list(part), strength, n_wanted=len(part), skips=True)
                 if (yield from self._try_centrally(trial)) is None:
                     return False
             return True

@@ -7,7 +7,7 @@ these rows and the values that constraints have looked up, so a row that matches
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain, repeat
+from itertools import chain
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import Key
@@ -408,7 +408,8 @@ class LockingOverlay(KeyedOverlay):
         """Return whether `claim` would have no effect. An anticipation must see each request."""
         if self.locker.requested is not None or not all(map(self._locked.__contains__, keys)):
             return False
-        return min(map(self.locker.held.get, self._names(keys), repeat(-1)), default=strength) >= strength
+        held = self.locker.held
+        return all(held.get(name, -1) >= strength for name in self._names(keys))
 
     def _lacks_any(self, claimed: Iterable[Values]) -> bool:
         return any(row is None for _, row in self._current(claimed))
