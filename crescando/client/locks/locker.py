@@ -294,13 +294,12 @@ class Locker(Requester):
                 tables.append(key)
             elif cache is not self.held:
                 cache[key] = before
-        strengths = {name: before for cache, name, before in reversed(undone) if cache is self.held}
         if self.table.implicit:
             with self.table.mutex:
                 for each in chain.from_iterable(self.table.implicit.values()):
                     if each.holder is self:
-                        each.retain(strengths)
-        self.weaken(strengths, tables)
+                        each.examined = set()  # They can still cover a released name.
+        self.weaken({name: before for cache, name, before in reversed(undone) if cache is self.held}, tables)
 
     def forget(self, names: Collection[Name], caches: Iterable[dict[Any, Any]]) -> None:
         """Release locks that have become implicit, and empty the `caches` of what was read under them.

@@ -164,9 +164,6 @@ class ImplicitLocks(Protocol):
     def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
         """Return for each row whether it is known to have a conflicting lock, which stays implicit."""
 
-    def retain(self, strengths: dict[Name, LockStrength | None]) -> None:
-        """Raise the `strengths` of a rollback to those of the implicit locks. The caller holds the mutex."""
-
     def on_locked(self, name: Name) -> None:
         """Record that a transaction has taken a lock. The caller holds the mutex."""
 

@@ -127,8 +127,6 @@ class ClaimedLocks:
         self.examined: set[Name] = set()
         self._granted: dict[Name, LockStrength | None] = {}
         """The locks that the holder has received, with the strength that it had before."""
-        self._covering = Strengths()
-        """The locks that examinations have found. Their waiters do not ask again, so they must remain."""
         self._earlier: Set[Hashable] = frozenset()
         """The transactions that the statement lets finish, so that it causes no deadlock with them."""
         self._since_s: float | None = None
@@ -154,7 +152,6 @@ class ClaimedLocks:
             with self._locks.mutex:
                 if examined is not self.examined:  # A statement has begun or ended.
                     continue
-                self._covering |= certain
                 if not (is_central := holder.is_central(self._claims.table)):
                     examined.update(names)
                 if is_older and self._earlier:
@@ -187,12 +184,6 @@ class ClaimedLocks:
     def holds(self, requester: Hashable, rows: RowKeys) -> Steps[Mask]:
         """See `ImplicitLocks.holds`."""
         return self._claims.held(rows, with_running=requester not in self._earlier)
-
-    def retain(self, strengths: dict[Name, LockStrength | None]) -> None:
-        """See `ImplicitLocks.retain`. The next `review` releases those that are no longer covered."""
-        for name in filter(self._covering.__contains__, strengths):
-            if (before := strengths[name]) is None or before < self._covering[name]:
-                self._granted[name], strengths[name] = before, self._covering[name]
 
     def on_locked(self, name: Name) -> None:
         """See `ImplicitLocks.on_locked`. The new holder can make the row match a running claim."""
@@ -250,12 +241,8 @@ class ClaimedLocks:
         with self._locks.mutex:
             self._earlier, self.examined, granted = frozenset(), set(), list(self._granted)
             self._since_s = None
-            examined = list(self._covering)
-        covered = yield from self._covered(dict.fromkeys((*granted, *examined)), with_running=False)
+        covered = yield from self._covered(granted, with_running=False)
         with self._locks.mutex:
-            for name in examined:
-                del self._covering[name]
-            self._covering |= covered
             ended = {
                 x: self._granted.pop(x) for x in granted if x not in covered and x not in self.holder.rows
             }
