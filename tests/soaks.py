@@ -24,7 +24,7 @@ SOAKS = {
         "Simulate failing writes and batches under faults", f"{SIMULATE} atomic-writes", 1_000
     ),
     "locks": Soak("Simulate the row locks of two clients under faults", f"{SIMULATE} locks", 1_000),
-    "lock-protocol": Soak("Simulate the lock manager under faults", f"{SIMULATE} lock-protocol", 2_000),
+    "lock-protocol": Soak("Simulate the lock manager and its clients", f"{SIMULATE} lock-protocol", 2_000),
     "migrations": Soak("Simulate transactions with DDL under faults", f"{SIMULATE} migrations", 200),
     "branches": Soak(
         "Simulate prepared writes and column changes under faults",

@@ -1,58 +1,70 @@
-"""Drive a `LockDelegate` as `client.locks.table` and `backend.reconnecting` do, without threads."""
+"""Connect a real `LockTable` to the simulated cluster, as `backend.reconnecting` does to a real one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
+from typing import Any, cast
 
-from crescando.locking.delegate import Events, LockDelegate, Trial
-from crescando.locking.messages import (
-    Accepted,
-    Delegate,
-    Granted,
-    LockReplies,
-    LockRequests,
-    Recall,
-    Rejected,
-    Space,
-    Surrender,
-)
-from crescando.locking.queues import ADVISORY, Holder, Party, Wait
+from crescando.client.futures.promise import Promise
+from crescando.client.locks.locker import Locker
+from crescando.client.locks.requester import LockSettings
+from crescando.client.locks.state import LockLink
+from crescando.client.locks.table import LockTable
+from crescando.errors import ConflictError
+from crescando.locking.messages import MARKER_KEY, Accepted, LockReplies, LockReport, LockRequests, Rejected
+from crescando.locking.queues import Party
+from crescando.roles.client.lock_session import LockSession
+from crescando.schema import TableSchema
 from crescando.testing.simulation.lock_protocol.cluster import Action, Connection, Leader, LockCluster
 from crescando.testing.simulation.lock_protocol.model import Actor
+from crescando.testing.simulation.lock_protocol.process import Process, cost_s, holds_in
+from crescando.testing.simulation.lock_protocol.situations import count_replies, count_requests
 from crescando.types import ProcessId
 
-TICK_S = 0.05
 
-Resume = Callable[[str], None]
-"""Continues a program with the outcome of what it has waited for."""
-
-Program = Generator[Callable[[Resume], None], str]
-"""Yields functions that begin a wait."""
-
-
-class ModelHolder(Holder):
+class ModelLocker(Locker):
     """A holder together with its record in the model."""
 
     is_lost = False
 
-    def __init__(self, party: Party, actor: Actor) -> None:
-        super().__init__(party)
-        self.actor, self.is_weak, self.is_lasting = actor, actor.is_weak, actor.is_lasting
+    def __init__(
+        self, client: LockClient, party: Party, *, is_weak: bool = False, is_lasting: bool = False
+    ) -> None:
+        super().__init__(client.locks, LockSettings(), party)
+        self.client, self.is_weak, self.is_lasting = client, is_weak, is_lasting
+        self.actor = Actor(client.identity, party, is_weak, is_lasting)
+        client.holders[self] = None
+        client.model.add(self.actor)
+
+    def lose(self, error: ConflictError) -> None:
+        """See `Locker.lose`."""
+        self.client.model.counted["lost"] += 1
+        self.is_lost = True
+        self.actor.claims.clear()
+        self.client.refuse_held(self.actor)
+        super().lose(error)
+
+    def close(self, position: int | None = None) -> None:
+        """See `Locker.close`."""
+        self.client.holders.pop(self, None)
+        self.client.model.remove(self.actor)
+        super().close(position)
 
 
 @dataclass(slots=True, eq=False)
 class Operation:
     """An entry for the log. `sender` is None while it is held, and `table` is set for an unlocked write."""
 
-    holder: ModelHolder
+    actor: Actor
     apply: Action
-    resume: Resume
+    number: int
     table: int | None = None
     sender: ProcessId | None = None
     is_logged: bool = False
+    done: Promise[bool] = field(default_factory=Promise)
 
 
 class LockClient:
@@ -61,87 +73,96 @@ class LockClient:
     def __init__(self, cluster: LockCluster, node: str, kind: str) -> None:
         self.cluster, self.model, self.kind = cluster, cluster.model, kind
         self.identity = ProcessId("client", node)
-        self.queues = LockDelegate()
-        self.queues.owner_of = self._owner_of
-        self.queues.written_tables = lambda: [x.table for x in self.operations if x.table is not None]
-        self.holders: dict[ModelHolder, None] = {}
+        self.threads = Process(cluster, self._end_turn)
+        self.locks = LockTable(cast("LockLink", self))
+        self.queues, self._session = self.locks.queues, LockSession(self.locks)
+        self.holders: dict[ModelLocker, None] = {}
         self.operations: dict[Operation, None] = {}
         self.connection: Connection | None = None
-        self.paused_until_s = self.cut_until_s = 0.0
-        self.is_crashed = self._is_ticking = self._has_session = False
-        self._backlog: list[Action] = []
-        self._surrenders: dict[Space, list[Operation]] = {}
+        self.cut_until_s, self.last_number = 0.0, 0
         self.model.reachable_s[node] = 0.0
+        self._watch_questions()
+
+    def _watch_questions(self) -> None:
+        ask = self.locks.questions.ask
+
+        def watched(*args: Any, **options: Any) -> Promise[Any]:
+            self.model.questions.append(
+                (self.identity.node, self.model.now_s, asked := ask(*args, **options))
+            )
+            return asked
+
+        self.locks.questions.ask = watched  # type: ignore[method-assign]
+
+    # The members of `LockLink` that locks use.
+
+    @property
+    def process(self) -> ProcessId:
+        """See `LockLink.process`."""
+        return self.identity
+
+    @property
+    def reaches_leader(self) -> bool:
+        """See `LockLink.reaches_leader`."""
+        return self.connection is not None
+
+    def is_in_flight(self, number: int) -> bool:
+        """See `LockLink.is_in_flight`."""
+        return any(each.table is not None and each.number <= number for each in self.operations)
+
+    def after_writes(self, number: int, callback: Action) -> None:
+        """See `LockLink.after_writes`."""
+        write = next((x for x in self.operations if x.table is not None and x.number <= number), None)
+        if write is None:
+            callback()
+        else:
+            self.model.counted["surrender_after_write"] += 1
+            write.done.add_done_callback(lambda _: self.after_writes(number, callback))
+
+    def flush_locks(self) -> None:
+        """See `LockLink.flush_locks`. Every turn ends with that."""
+
+    def hand_over(self, work: Callable[[], object]) -> None:
+        """See `LockLink.hand_over`."""
+        work()
+
+    def call_later(self, seconds: float, callback: Action) -> None:
+        """See `LockLink.call_later`."""
+        self.threads.later(seconds, callback)
+
+    def refresh_catalog(self) -> Promise[dict[str, TableSchema]]:
+        """See `LockLink.refresh_catalog`."""
+        catalog = Promise[dict[str, TableSchema]]()
+        self.threads.later(self.cluster.delay_s(), partial(catalog.set_result, {}))
+        return catalog
 
     # Turns.
 
-    def call(self, action: Action) -> None:
-        """Run one turn, as soon as the process is not paused."""
-        if self.is_crashed:
-            return
-        if self._backlog or self.model.now_s < self.paused_until_s:
-            if not self._backlog:
-                self.cluster.at(max(self.paused_until_s, self.model.now_s), self._continue)
-            self._backlog.append(action)
-            return
-        action()
-        self._end_turn()
-
-    def later(self, seconds: float, action: Action) -> None:
-        """Schedule a turn."""
-        self.cluster.after(seconds, partial(self.call, action))
-
-    def _continue(self) -> None:
-        backlog, self._backlog = self._backlog, []
-        for action in backlog:
-            self.call(action)
-
-    def step(self, program: Program, outcome: str | None = None) -> None:
-        """Run a program until it waits."""
-        try:
-            begin = next(program) if outcome is None else program.send(outcome)
-        except StopIteration:
-            return
-        begin(lambda outcome: self.later(0.0, partial(self.step, program, outcome)))
-
     def _end_turn(self) -> None:
-        queues, connection = self.queues, self.connection
-        self.resume_granted()
-        if not self._is_ticking and queues.table_waits:
-            self._is_ticking = True
-            self.later(TICK_S, self._tick)
-        for space, writes in list(self._surrenders.items()):
-            if not any(each in self.operations for each in writes):
-                del self._surrenders[space]
-                queues.surrender(space, self.model.now_s)
-        if connection is None:
+        if (connection := self.connection) is None:
             return
-        if self.kind == "locking" and (queues.needs_report or not self._has_session):
-            self._has_session = True
-            self._send(connection, partial(Leader.on_message, message=queues.report(self.model.now_s)))
-        if queues.outbox:
-            requests, queues.outbox = LockRequests(tuple(queues.outbox)), []
-            self._count_requests(requests)
-            self._send(connection, partial(Leader.on_message, message=requests))
-        if self.operations and not queues.is_in_doubt and self.identity in self.cluster.config.clients:
+        for _, message in self._session.take_messages(self.identity) if self.kind == "locking" else ():
+            self._account_for(message)
+            self._send(connection, partial(Leader.on_message, message=message))
+        if self.operations and not self.queues.is_in_doubt and self.identity in self.cluster.config.clients:
             for each in self.operations:
                 if each.sender is None:
                     each.sender = self.identity
                     connection.send(partial(self._propose, connection.leader, each))
 
-    def resume_granted(self) -> None:
-        """Report the grants to their waiters."""
-        granted, self.queues.granted = self.queues.granted, {}
-        for wait in granted:
-            wait.context("granted")
+    def _account_for(self, message: LockReport | LockRequests) -> None:
+        if isinstance(message, LockRequests):
+            count_requests(self.model.counted, message)
+        if seconds := cost_s(message, is_worker=self.threads.is_worker):
+            self.threads.work(seconds)
+        for owner, locks in holds_in(message):
+            holder = self.queues.known.get(owner.holder)
+            for each in locks:
+                if each.key == MARKER_KEY and isinstance(holder, ModelLocker):
+                    self.model.hold_implicit(holder.actor, each.table)
 
-    def _tick(self) -> None:
-        self._is_ticking = False
-        self.queues.tick(self.model.now_s)
-
-    @staticmethod
-    def _send(connection: Connection, deliver: Callable[[Leader, ProcessId], None]) -> None:
-        connection.send(partial(deliver, connection.leader, connection.client))
+    def _send(self, connection: Connection, deliver: Callable[[Leader, ProcessId], None]) -> None:
+        connection.send(partial(deliver, connection.leader, connection.client), self.threads.busy_until_s)
 
     # Connections.
 
@@ -150,31 +171,31 @@ class LockClient:
         if self.connection is not None:
             self.connection.close()
             self.connection = None
-            self.later(0.01 + 5 * self.cluster.delay_s(), self.connect)
+            self.threads.later(0.01 + 5 * self.cluster.delay_s(), self.connect)
 
     def connect(self) -> None:
         """Follow the current leader, under a new identity if the cluster has expelled this one."""
         if self.model.now_s < self.cut_until_s:
-            self.later(self.cut_until_s - self.model.now_s + 0.001, self.connect)
+            self.threads.later(self.cut_until_s - self.model.now_s + 0.001, self.connect)
             return
         leader = self.cluster.leader
         if self.identity in leader.config.departed:
             self._rejoin()
         self.connection = Connection(leader, self.identity, self._receive)
-        leader.connections[self.identity], self._has_session = self.connection, False
+        leader.connections[self.identity], self._session.is_new = self.connection, True
         in_flight = [each for each in self.operations if each.sender is not None]
         self._end_turn()
         self._send(self.connection, partial(Leader.on_resume, is_old=self.kind == "old"))
         for each in in_flight:
             self.connection.send(partial(self._propose, leader, each))
-        self.later(0.005 + 5 * self.cluster.delay_s(), partial(self._join, self.connection))
+        self.threads.later(0.005 + 5 * self.cluster.delay_s(), partial(self._join, self.connection))
 
     def _join(self, connection: Connection) -> None:
         cluster = self.cluster
         if not connection.is_open or connection.leader is not cluster.leader:
             return
         if not cluster.leader.is_current:
-            self.later(0.05, partial(self._join, connection))
+            self.threads.later(0.05, partial(self._join, connection))
         elif self.identity in cluster.config.departed:
             self.disconnect()
         elif self.identity not in cluster.config.clients:
@@ -186,20 +207,20 @@ class LockClient:
         self._expose_unlocked_writes()
         for each in list(self.operations):
             if each.sender is not None and not each.is_logged:
-                self._finish(each, "failed")
+                self._finish(each)
+        self.locks.on_rejoined()
         for holder in self.holders:
             if holder.is_lasting:
-                self.queues.release(holder, [name for name in holder.held if name[0] == ADVISORY])
                 holder.actor.claims.clear()
-            if not holder.actor.claims:
+            holder.actor.is_exposed |= bool(holder.actor.implicit)
+            if not (holder.held or holder.tables):
                 holder.actor.identity = self.identity
-        self.queues.on_rejoined()
-        self.queues.grant()
 
     def crash(self) -> None:
         """End the process."""
-        self.is_crashed = True
+        self.threads.is_crashed = True
         self.model.reachable_s[self.identity.node] = inf
+        self.model.questions = [each for each in self.model.questions if each[0] != self.identity.node]
         self.disconnect()
         for holder in self.holders:
             self.model.remove(holder.actor)
@@ -207,9 +228,22 @@ class LockClient:
 
     # The log.
 
+    def submit(self, actor: Actor, apply: Action, table: int | None = None) -> Promise[bool]:
+        """Propose an entry. The result is whether the log has it."""
+        self.last_number += 1
+        operation = Operation(actor, apply, self.last_number, table)
+        self.operations[operation] = None
+        return operation.done
+
+    def refuse_held(self, actor: Actor) -> None:
+        """Fail the entries of a holder that have not been sent."""
+        for each in list(self.operations):
+            if each.actor is actor and each.sender is None:
+                self._finish(each)
+
     def _propose(self, leader: Leader, operation: Operation) -> None:
         cluster = self.cluster
-        if leader is not cluster.leader or operation.is_logged or self.is_crashed:
+        if leader is not cluster.leader or operation.is_logged or self.threads.is_crashed:
             return
         if not leader.is_current:
             cluster.after(0.05, partial(self._propose, leader, operation))
@@ -220,58 +254,22 @@ class LockClient:
         if not operation.is_logged and operation.sender in self.cluster.config.clients:
             operation.is_logged = True
             operation.apply()
-            self.later(self.cluster.delay_s(), partial(self._finish, operation, "logged"))
+            self.threads.later(self.cluster.delay_s(), partial(self._finish, operation))
 
-    def _finish(self, operation: Operation, outcome: str) -> None:
+    def _finish(self, operation: Operation) -> None:
         del self.operations[operation]
-        operation.resume(outcome)
-
-    def _owner_of(self, table: int) -> Holder | None:
-        owner = self.model.table_owners.get(table)
-        return next((each for each in self.holders if each.actor is owner), None)
-
-    # Holders.
-
-    def open(self, party: Party, *, is_weak: bool = False, is_lasting: bool = False) -> ModelHolder:
-        """Return a new holder."""
-        holder = ModelHolder(party, Actor(self.identity, party, is_weak, is_lasting))
-        self.holders[holder] = None
-        self.model.add(holder.actor)
-        return holder
-
-    def close(self, holder: ModelHolder) -> None:
-        """Release all locks of a holder that has no request."""
-        queues, names = self.queues, list(holder.held)
-        self.holders.pop(holder, None)
-        self.model.remove(holder.actor)
-        queues.release(holder, names)
-        queues.release_tables(holder, list(holder.tables))
-        queues.forget(holder)
-        queues.grant(names)
-        self.resume_granted()
-
-    def withdraw(self, request: Wait | Trial, outcome: str) -> None:
-        """End a request, unless it has ended."""
-        if request.holder.wait is request or request.number in self.queues.requests:
-            self.queues.withdraw(request)
-            request.context(outcome)
-            self.queues.grant()
-            self.resume_granted()
+        operation.done.set_result(operation.is_logged)
 
     # The manager's messages.
 
     def _receive(self, replies: LockReplies) -> None:
-        self.call(partial(self._on_replies, replies))
+        self.threads.call(partial(self._on_replies, replies))
 
     def _on_replies(self, replies: LockReplies) -> None:
         is_current = replies.epoch == self.queues.epoch and not self.queues.needs_report
         if is_current:
-            self._count_replies(replies)
-        events = self.queues.on_replies(replies)
-        for space in events.recalled:
-            self._surrenders[space] = [each for each in self.operations if each.table == space.table]
-            self.model.counted["surrender_after_write"] += bool(self._surrenders[space])
-        self._resume_waiters(events)
+            count_replies(self.model.counted, replies, self.queues)
+        self.locks.on_replies(replies)
         for item in replies.items if is_current else ():
             if isinstance(item, Accepted):
                 self._on_accepted()
@@ -281,62 +279,10 @@ class LockClient:
     def _expose_unlocked_writes(self) -> None:
         """Record that the right of some writes has ended, so that they count as writes without locks."""
         for each in self.operations:
-            each.holder.actor.is_exposed |= each.table is not None
-
-    def _resume_waiters(self, events: Events) -> None:
-        for holder in self.holders:
-            if holder in events.lost:
-                holder.is_lost = True
-                holder.actor.claims.clear()
-        for wait in events.victims:
-            self.model.counted["deadlock_in_manager"] += 1
-            wait.context("deadlock")
-        for request, reply in events.replies.items():
-            if isinstance(request, Trial):
-                request.context("repeat" if reply is None else "granted")
-        self.resume_granted()
-        for holder in [each for each in self.holders if each in events.lost]:
-            self._lose(holder)
-
-    def _lose(self, holder: ModelHolder) -> None:
-        self.model.counted["lost"] += 1
-        for request in (*self.queues.requests.values(), holder.wait):
-            if request is not None and request.holder is holder:
-                self.withdraw(request, "lost")
-        for each in list(self.operations):
-            if each.holder is holder and each.sender is None:
-                self._finish(each, "failed")
-        if not holder.is_lasting:
-            self.close(holder)
+            each.actor.is_exposed |= each.table is not None
 
     def _on_accepted(self) -> None:
         for actor in (each.actor for each in self.holders):
             if actor.identity != self.identity:
-                actor.identity, actor.reclaimed_at = self.identity, self.model.position
-                self.model.counted["reclaimed"] += bool(actor.claims)
-
-    def _count_requests(self, requests: LockRequests) -> None:
-        for item in requests.items:
-            self.model.counted[type(item).__name__.lower()] += 1
-            if isinstance(item, Surrender):
-                self.model.counted["surrender_voluntary"] += item.is_voluntary
-                self.model.counted["surrender_with_waits"] += bool(item.waits)
-
-    def _count_replies(self, replies: LockReplies) -> None:
-        counted, queues = self.model.counted, self.queues
-        for item in replies.items:
-            counted[type(item).__name__.lower()] += 1
-            match item:
-                case Delegate(space=None):
-                    counted["delegate_all"] += 1
-                    counted["delegation_crosses_recall"] += bool(queues.recalled)
-                case Delegate():
-                    counted[f"delegate_{item.right.name.lower()}"] += 1
-                    counted["delegation_crosses_requests"] += len(queues.requests) > 1
-                case Recall(space=None):
-                    counted["recall_all"] += 1
-                case Recall():
-                    is_crossed = item.space in queues.recalled or item.space not in queues.rights
-                    counted["recall_crosses_surrender"] += is_crossed and not queues.owns_all
-                case Granted():
-                    counted["grant_crosses_withdrawal"] += item.number not in queues.requests
+                actor.identity = self.identity
+                self.model.on_reclaimed(actor)

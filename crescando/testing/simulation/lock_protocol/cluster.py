@@ -52,10 +52,10 @@ class Connection:
         self.is_open = True
         self._arrival_s = {False: 0.0, True: 0.0}
 
-    def send(self, deliver: Action, *, is_reply: bool = False) -> None:
-        """Call a function at the other end."""
+    def send(self, deliver: Action, ready_s: float = 0.0, *, is_reply: bool = False) -> None:
+        """Call a function at the other end. The message leaves no earlier than `ready_s`."""
         cluster = self.leader.cluster
-        arrival_s = max(self._arrival_s[is_reply], cluster.model.now_s + cluster.delay_s())
+        arrival_s = max(self._arrival_s[is_reply], max(cluster.model.now_s, ready_s) + cluster.delay_s())
         self._arrival_s[is_reply] = arrival_s
         cluster.at(arrival_s, lambda: deliver() if self.is_open else None)
 
@@ -82,8 +82,7 @@ class Leader:
     def on_message(self, client: ProcessId, message: LockReport | LockRequests) -> None:
         """Pass a message to the manager, as the router does."""
         now_s = self.cluster.model.now_s
-        if self.cluster.encodes:
-            message = _FROM_CLIENT.decode(msgspec.msgpack.encode(message))
+        message = _FROM_CLIENT.decode(msgspec.msgpack.encode(message))
         if isinstance(message, LockRequests):
             self.manager.on_requests(client, message, now_s)
         elif client not in self.config.departed:
@@ -117,12 +116,10 @@ class Leader:
         messages = self.manager.flush(self.config, self.position, due_s, is_current=self.is_current)
         for client, replies in messages:
             if (connection := self.connections.get(client)) is not None:
-                connection.send(partial(connection.on_replies, self._received(replies)), is_reply=True)
+                received = _FROM_MANAGER.decode(msgspec.msgpack.encode(replies))
+                connection.send(partial(connection.on_replies, received), is_reply=True)
         if self is self.cluster.leader or self.connections:
             self.end_turn()
-
-    def _received(self, replies: LockReplies) -> LockReplies:
-        return _FROM_MANAGER.decode(msgspec.msgpack.encode(replies)) if self.cluster.encodes else replies
 
 
 class LockCluster:
@@ -130,7 +127,6 @@ class LockCluster:
 
     def __init__(self, seed: int) -> None:
         self.rng, self.model = random.Random(f"{seed}/locks"), LockModel()
-        self.encodes = seed % 2 == 0
         self._latency_s = self.rng.choice((0.001, 0.005, 0.02))
         self._events: list[tuple[float, int, Action]] = []
         self._order = count()

@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 from hashlib import blake2b
+from types import SimpleNamespace
+from typing import cast
 
 from crescando.locking.lock_manager import GIVE_UP_S, LockManager
 from crescando.testing.harness.faults import Fault, draw_faults
+from crescando.testing.harness.loop import client_clock
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.lock_protocol.client import LockClient
 from crescando.testing.simulation.lock_protocol.cluster import LockCluster
+from crescando.testing.simulation.lock_protocol.rows import simulated_rows
 from crescando.testing.simulation.lock_protocol.workload import (
     PHASE_S,
     Application,
     draw_phase,
     run_old_client,
 )
+from crescando.transport.simulated import VirtualTime
 
-N_PHASES = 4
+N_PHASES = 3
 SPAN_S = N_PHASES * PHASE_S
 POLL_S = 0.25
 
@@ -33,9 +39,11 @@ PROTOCOL_SITUATIONS = (
     *("delegate_all", "delegate_sole", "delegate_common", "recall_all", "recall", "keep"),
     *("surrender", "surrender_voluntary", "surrender_with_waits", "surrender_after_write"),
     *("delegation_crosses_requests", "recall_crosses_surrender", "grant_crosses_withdrawal"),
-    *("deadlock_in_client", "deadlock_in_manager", "watch", "attempt", "savepoint", "cancelled"),
+    *("deadlock", "deadlocked", "watch", "attempt", "savepoint", "cancelled"),
     *("expelled_overdue", "expelled_silent", "rejoin", "rejected", "reclaimed", "lost", "commit_held"),
     *("unlocked_write", "weak_overlap", "left_to_validation"),
+    *("large_write", "examined_remotely", "restate", "ballast", "busy", "locked_together"),
+    *("borrowed", "lender_failed", "question", "gone", "injected_error"),
 )
 
 
@@ -50,19 +58,20 @@ def draw_protocol_faults(seed: int) -> list[Fault]:
 def run_lock_protocol_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
     """Run a seed, under its own fault schedule or the given one."""
     schedule = draw_protocol_faults(seed) if faults is None else list(faults)
-    world = _World(seed)
-    for each in schedule:
-        world.cluster.at(each.when_s, partial(world.inject, each))
-    world.run()
-    model = world.model
+    cluster = LockCluster(seed)
+    model, clock = cluster.model, SimpleNamespace(now_s=lambda: cluster.model.now_s)
+    with client_clock(cast("VirtualTime", clock)), simulated_rows(), closing(_World(cluster)) as world:
+        for each in schedule:
+            cluster.at(each.when_s, partial(world.inject, each))
+        world.run()
     counted = dict(sorted((+model.counted).items()))
     digest = blake2b(repr((counted, world.rng.random())).encode(), digest_size=8).hexdigest()
     return Verdict(seed, model.violations, schedule, counted, digest, model.now_s)
 
 
 class _World:
-    def __init__(self, seed: int) -> None:
-        self.cluster = LockCluster(seed)
+    def __init__(self, cluster: LockCluster) -> None:
+        self.cluster = cluster
         self.model, self.rng = self.cluster.model, self.cluster.rng
         self._clients: list[LockClient] = []
         self._applications: list[Application] = []
@@ -77,21 +86,23 @@ class _World:
             self._start("plain")
         if self.rng.random() < 0.2:
             old = self._start("old")
-            old.call(partial(old.step, run_old_client(old, self.rng.uniform(0, SPAN_S))))
+            old.threads.spawn(run_old_client(old, self.rng.uniform(0, SPAN_S)))
 
     def _start(self, kind: str) -> LockClient:
         client = LockClient(self.cluster, f"c{len(self._clients)}", kind)
         self._clients.append(client)
-        client.call(client.connect)
+        client.threads.call(client.connect)
         for _ in range(self.rng.randint(2, 3) if kind == "locking" else 0):
             application = Application(client, len(self._clients) % self._n_locking, self._phases)
             self._applications.append(application)
-            client.call(partial(client.step, application.run()))
+            client.threads.spawn(application.run())
         return client
 
     def run(self) -> None:
         cluster, model = self.cluster, self.model
-        while not model.violations and (model.now_s < model.healthy_s or self._is_working()):
+        while not model.violations and (
+            model.now_s < model.healthy_s or model.questions or self._is_working()
+        ):
             cluster.run_until(model.now_s + POLL_S)
             self._supervise()
             model.check_waits()
@@ -102,11 +113,15 @@ class _World:
             model.fail(f"leak: the manager still has {left}")
         for client in self._clients:
             queues = client.queues
-            if not (model.violations or client.is_crashed) and (queues.known or queues.requests):
+            if not (model.violations or client.threads.is_crashed) and (queues.known or queues.requests):
                 model.fail(f"leak: {client.identity} still has holders or requests")
 
+    def close(self) -> None:
+        for each in self._clients:
+            each.threads.close()
+
     def _is_working(self) -> bool:
-        return any(not (each.is_done or each.client.is_crashed) for each in self._applications)
+        return any(not (each.is_done or each.client.threads.is_crashed) for each in self._applications)
 
     def _supervise(self) -> None:
         now_s, leader = self.model.now_s, self.cluster.leader
@@ -125,18 +140,18 @@ class _World:
         now_s = self.model.now_s
         if now_s < self._unsupervised_until_s:
             self.cluster.at(self._unsupervised_until_s, partial(self._expel_if_silent, client))
-        elif client.is_crashed or now_s < max(client.paused_until_s, client.cut_until_s):
+        elif client.threads.is_crashed or now_s < max(client.threads.paused_until_s, client.cut_until_s):
             self._expel(client, "expelled_silent")
 
     def _expel(self, client: LockClient, reason: str) -> None:
         if client.identity in self.cluster.config.clients:
             self.model.counted[reason] += 1
             self.cluster.expel(client.identity)
-            client.later(self.rng.choice((0.01, 0.3)), client.disconnect)
+            client.threads.later(self.rng.choice((0.01, 0.3)), client.disconnect)
 
     def inject(self, fault: Fault) -> None:
         cluster, model, rng = self.cluster, self.model, random.Random(fault.choice)
-        client = rng.choice([x for x in self._clients if x.kind != "old" and not x.is_crashed])
+        client = rng.choice([x for x in self._clients if x.kind != "old" and not x.threads.is_crashed])
         affected, end_s = [client], model.now_s + fault.length_s
         model.counted[fault.kind] += 1
         match fault.kind:
@@ -147,7 +162,7 @@ class _World:
                 affected, end_s = self._clients, model.now_s + min(fault.length_s, 4.0)
                 self._change_leader(rng, end_s if fault.kind == "usurp" else model.now_s)
             case "pause":
-                client.paused_until_s = max(client.paused_until_s, end_s)
+                client.threads.paused_until_s = max(client.threads.paused_until_s, end_s)
             case "cut_off" | "unsupervised":
                 if fault.kind == "unsupervised":
                     end_s = self._unsupervised_until_s = max(self._unsupervised_until_s, end_s + GIVE_UP_S)

@@ -1,33 +1,38 @@
-"""The programs of the simulated connections. They request locks as `client.locks.locker` does."""
+"""The programs of the simulated connections."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.locking.delegate import Trial
-from crescando.locking.messages import LoggedLock, NamedKey, Space, TableState, TableTurn
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.locking.messages import NamedKey, TableState, TableTurn
 from crescando.locking.modes import LockMode, LockStrength
-from crescando.locking.queues import ADVISORY, Courtesy, LoggedWait, Name, NameWait, Party, TableWait, Wait
-from crescando.testing.simulation.lock_protocol.client import (
-    LockClient,
-    ModelHolder,
-    Operation,
-    Program,
-    Resume,
-)
-from crescando.testing.simulation.lock_protocol.cluster import TABLES, Action
-from crescando.testing.simulation.lock_protocol.model import GATE, Claim, Listing, Pending
+from crescando.locking.queues import ADVISORY, Party
+from crescando.testing.simulation.lock_protocol.client import LockClient
+from crescando.testing.simulation.lock_protocol.cluster import TABLES
+from crescando.testing.simulation.lock_protocol.model import GATE, Claim
+from crescando.testing.simulation.lock_protocol.rows import ROWS
+from crescando.testing.simulation.lock_protocol.transaction import ABORTS, CancelledError, Transaction
 
-ROWS = (0, 1, 2)
 PHASE_S = 3.0
 """Longer than the time after which the manager delegates a space."""
 
-_KINDS = ("alone", "apart", "shared", "shared", "weak", "hub", "queue")
-"""Two kinds provoke rare situations. In ``hub``, each client locks rows in a table of its own and in a shared
-one, so that cycles include local waits. In ``queue``, each transaction holds one table lock for long."""
+_KINDS = ("alone", "apart", "shared", "shared", "weak", "hub", "queue", "batch", "counter", "ballast")
+"""The last five provoke rare situations.
+
+- ``hub``: Each client locks rows in its own table and in a shared one, so that cycles include local waits.
+- ``queue``: Each transaction holds one table lock for long.
+- ``batch``: Large writes follow each other without a pause, and small ones want their rows.
+- ``counter``: One client increments a row without a pause, and the others begin to do so later.
+- ``ballast``: One client locks very many rows, and the others begin a ``batch`` once it has the right.
+"""
+
+_UPDATES = ("batch", "counter", "ballast")
+_HEAD_START_S = {"counter": 1.5, "ballast": 2.5}
 
 _MODES, _STRENGTHS = tuple(LockMode), (*LockStrength, LockStrength.UPDATE)
 
@@ -49,38 +54,13 @@ def draw_phase(rng: random.Random, n_clients: int) -> Phase:
         return Phase({x: (TABLES[x],) for x in range(n_clients)}, kind)
     if kind == "hub":
         return Phase({0: (TABLES[0], TABLES[2]), 1: TABLES[1:]}, kind)
-    n_tables = 1 if kind == "queue" else rng.randint(1, 3)
+    if kind == "batch" and rng.random() < 0.3:
+        return Phase({0: TABLES[:1]}, kind)
+    n_tables = 1 if kind == "queue" or kind in _UPDATES else rng.randint(1, 3)
     return Phase(dict.fromkeys(range(n_clients), TABLES[:n_tables]), kind)
 
 
-class AbortError(Exception):
-    """Ends a simulated transaction."""
-
-
-def sleep(client: LockClient, seconds: float) -> Program:
-    """Wait for some virtual time."""
-    yield lambda resume: client.cluster.after(seconds, partial(resume, ""))
-
-
-def submit(client: LockClient, holder: ModelHolder, apply: Action, table: int | None = None) -> Program:
-    """Wait until the log has an entry, or has refused it."""
-    yield lambda resume: client.operations.update({Operation(holder, apply, resume, table): None})
-
-
-def commit(client: LockClient, holder: ModelHolder) -> Program:
-    """Commit with the holder's locks."""
-    listing = Listing(client.queues.doubt, client.queues.position)
-
-    def apply() -> None:
-        client.cluster.append()
-        client.model.counted["commit"] += 1
-        client.model.on_commit(holder.actor, listing)
-
-    client.model.counted["commit_held"] += client.queues.is_in_doubt
-    yield from submit(client, holder, apply)
-
-
-def run_old_client(client: LockClient, end_s: float) -> Program:
+def run_old_client(client: LockClient, end_s: float) -> Steps[None]:
     """Commit locks that the manager does not see, take advisory locks in the Config, and then leave."""
     cluster, rng = client.cluster, client.cluster.rng
 
@@ -88,16 +68,16 @@ def run_old_client(client: LockClient, end_s: float) -> Program:
         cluster.set_named_lock(name, client.identity)
 
     while client.model.now_s < end_s:
-        holder, name = client.open(Party()), bytes([rng.choice(ROWS)])
-        holder.actor.is_exposed = True
-        yield from submit(client, holder, partial(take, name))
-        client.close(holder)
-        claim = Claim(rng.choice(TABLES), rng.choice(ROWS), LockStrength.UPDATE)
-        holder.actor.claims[claim] = client.model.position
-        yield from commit(client, holder)
-        yield from sleep(client, rng.uniform(0, 0.2))
-        yield from submit(client, holder, partial(cluster.set_named_lock, name, None))
-        yield from sleep(client, rng.uniform(0, 0.3))
+        transaction, name = Transaction(client, Party()), bytes([rng.choice(ROWS)])
+        actor = transaction.actor
+        actor.is_exposed = True
+        yield client.submit(actor, partial(take, name))
+        transaction.locker.close()
+        actor.claims[Claim(rng.choice(TABLES), rng.choice(ROWS), LockStrength.UPDATE)] = client.model.position
+        yield from transaction.commit()
+        yield client.threads.timer(rng.uniform(0, 0.2))
+        yield client.submit(actor, partial(cluster.set_named_lock, name, None))
+        yield client.threads.timer(rng.uniform(0, 0.3))
     client.crash()
     if client.identity in cluster.config.clients:
         cluster.expel(client.identity)
@@ -108,44 +88,50 @@ class Application:
 
     def __init__(self, client: LockClient, index: int, phases: Sequence[Phase]) -> None:
         self.client, self.cluster, self.model = client, client.cluster, client.model
-        self.queues, self.rng = client.queues, client.cluster.rng
+        self.rng, self._sleep = client.cluster.rng, client.threads.timer
         self._index, self._phases, self._party = index, phases, Party()
-        self._advisory = client.open(self._party, is_lasting=True)
+        self._advisory = Transaction(client, self._party, is_lasting=True)
         self._tables: Sequence[int] = TABLES
+        self._writes_large = self.rng.random() < 0.4
         self.is_done = False
 
-    def run(self) -> Program:
+    def run(self) -> Steps[None]:
         """Run transactions until the last phase has ended."""
-        rng = self.rng
         while (number := int(self.model.now_s / PHASE_S)) < len(self._phases):
-            phase = self._phases[number]
+            phase, pause_s = self._phases[number], 0.7
+            if self._index and (left_s := _HEAD_START_S.get(phase.kind, 0) - self.model.now_s % PHASE_S) > 0:
+                yield self._sleep(left_s)
             if self._index in phase.tables:
                 self._tables = phase.tables[self._index]
                 yield from self._transact(phase.kind)
-            yield from sleep(self.client, rng.uniform(0, 0.7))
-        self.client.close(self._advisory)
+            if {"batch": self._writes_large, "counter": not self._index}.get(phase.kind):
+                pause_s = 0.05
+            yield self._sleep(self.rng.uniform(0, pause_s))
+        yield from self._advisory.end()
         self.is_done = True
 
-    def _transact(self, kind: str) -> Program:
-        is_weak = kind == "weak" or self.rng.random() < 0.2
-        holder = self.client.open(self._party, is_weak=is_weak)
-        self._advisory.is_lost, self._advisory.actor.is_exposed = False, holder.actor.is_exposed
+    def _transact(self, kind: str) -> Steps[None]:
+        is_weak = kind == "weak" or (kind not in _UPDATES and self.rng.random() < 0.2)
+        transaction, advisory = Transaction(self.client, self._party, is_weak=is_weak), self._advisory
+        advisory.locker.is_lost, advisory.actor.is_exposed = False, transaction.actor.is_exposed
+        start = advisory.savepoint()
         try:
             if is_weak:
-                yield from self._write(holder)
+                yield from self._write(transaction)
             elif kind in ("hub", "queue"):
-                yield from self._contend(holder, is_for_table=kind == "queue")
+                yield from self._contend(transaction, is_for_table=kind == "queue")
+            elif kind == "ballast" and not self._index:
+                yield from self._hoard(transaction)
+            elif kind in _UPDATES:
+                yield from self._update(transaction, is_blind=kind == "counter")
             else:
-                yield from self._statements(holder)
-        except AbortError:
+                yield from self._statements(transaction)
+        except ABORTS:
             self.model.counted["abort"] += 1
-        for table in TABLES:
-            while self.model.table_owners.get(table) is holder.actor:
-                yield from submit(self.client, holder, partial(self.cluster.set_table_lock, table, None))
-        self.client.close(holder)
-        self._revert(self._advisory, 0)
+        yield from transaction.end()
+        yield from advisory.revert(start)
 
-    def _contend(self, holder: ModelHolder, *, is_for_table: bool) -> Program:
+    def _contend(self, transaction: Transaction, *, is_for_table: bool) -> Steps[None]:
         rng = self.rng
         if is_for_table:
             claims = [Claim(self._tables[0], None, rng.choice(_MODES))]
@@ -153,206 +139,103 @@ class Application:
             rows = [Claim(table, row, LockStrength.UPDATE) for table in self._tables for row in ROWS[:2]]
             claims = rng.sample(rows, 3)
         for claim in claims:
-            yield from self._lock(holder, claim)
-            yield from sleep(self.client, rng.uniform(0, 0.4 / len(claims)))
-        if not holder.is_lost:
-            yield from commit(self.client, holder)
+            yield from transaction.lock(claim)
+            yield self._sleep(rng.uniform(0, 0.4 / len(claims)))
+        yield from transaction.commit()
 
-    def _statements(self, holder: ModelHolder) -> Program:
+    def _update(self, transaction: Transaction, *, is_blind: bool) -> Steps[None]:
+        """Run one update that waits as long as it must, so that overtaking shows."""
+        table, transaction.is_patient = self._tables[0], True
+        rows = [Claim(table, row, LockStrength.NO_KEY_UPDATE) for row in ROWS]
+        yield from transaction.lock(Claim(table, None, LockMode.ROW_EXCLUSIVE))
+        if is_blind:
+            yield from transaction.increment(rows[1])
+            return
+        if self._writes_large:
+            yield from transaction.write_large(rows)
+        savepoint = transaction.savepoint()
+        yield from transaction.lock(self.rng.choice(rows))
+        yield self._sleep(self.rng.uniform(0, 0.15))
+        if self.rng.random() < 0.3:
+            yield from transaction.revert(savepoint)
+        yield from transaction.commit()
+
+    def _hoard(self, transaction: Transaction) -> Steps[None]:
+        yield from transaction.lock(Claim(self._tables[0], self.rng.choice(ROWS), LockStrength.SHARE))
+        savepoint = transaction.savepoint()
+        transaction.take_ballast(self._tables[0])
+        yield self._sleep(self.rng.uniform(0, 1.0))
+        if self.rng.random() < 0.3:
+            yield from transaction.revert(savepoint)
+        yield from transaction.commit()
+
+    def _statements(self, transaction: Transaction) -> Steps[None]:
         rng = self.rng
+        if rng.random() < 0.1:
+            transaction.take_ballast(rng.choice(self._tables))
         for _ in range(rng.randint(1, 4)):
-            n_claims = len(holder.actor.claims)
-            yield from self._statement(holder, rng.choice(self._tables))
-            yield from sleep(self.client, rng.choice((0.001, 0.03, 0.2)))
-            if holder.is_lost:
-                raise AbortError
+            savepoint, advisory = transaction.savepoint(), self._advisory.savepoint()
+            try:
+                yield from self._statement(transaction, rng.choice(self._tables))
+            except CancelledError:
+                if rng.random() < 0.5:
+                    raise
+                yield from self._advisory.revert(advisory)
+                yield from transaction.revert(savepoint)
+            yield self._sleep(rng.choice((0.001, 0.03, 0.2)))
             if rng.random() < 0.1:
                 self.model.counted["savepoint"] += 1
-                self._revert(holder, n_claims)
-        yield from commit(self.client, holder)
+                yield from transaction.revert(savepoint)
+        yield from transaction.commit()
 
-    def _statement(self, holder: ModelHolder, table: int) -> Program:
+    def _statement(self, transaction: Transaction, table: int) -> Steps[None]:
         rng, choice = self.rng, self.rng.random()
-        if choice < 0.5:
-            yield from self._lock(holder, Claim(table, rng.choice(ROWS), rng.choice(_STRENGTHS)))
+        strength = rng.choice(_STRENGTHS)
+        rows = [Claim(table, row, strength) for row in rng.sample(ROWS, 3)]
+        if choice < 0.4:
+            yield from transaction.lock(rows[0])
+        elif choice < 0.45:
+            yield from transaction.write_large(rows[:2])
+        elif choice < 0.48:
+            yield from transaction.lock_together(rows[:2])
+        elif choice < 0.51:
+            yield from transaction.ask_about(rows)
         elif choice < 0.65:
-            yield from self._lock(holder, Claim(table, None, rng.choice(_MODES)))
+            yield from transaction.lock(Claim(table, None, rng.choice(_MODES)))
         elif choice < 0.75:
-            strength = rng.choice(_STRENGTHS)
-            yield from self._try(holder, [Claim(table, row, strength) for row in rng.sample(ROWS, 3)])
+            yield from transaction.attempt(rows)
         elif choice < 0.78:
-            yield from self._try(holder, [Claim(table, None, rng.choice(_MODES))])
+            yield from transaction.attempt([Claim(table, None, rng.choice(_MODES))])
         elif choice < 0.82:
-            yield from self._lock(holder, Claim(table, GATE, LockStrength.UPDATE))
+            yield from transaction.lock(Claim(table, GATE, LockStrength.UPDATE))
         elif choice < 0.91:
             yield from self._lock_advisory()
-        else:
-            yield from self._meet_logged(holder, table)
+        elif self.model.table_owners.get(table) is not transaction.actor:
+            state = TableState.of(self.cluster.config.tables[table])
+            yield from transaction.lock_in_config(table, rng.choice((state, TableTurn(table))))
 
-    def _write(self, holder: ModelHolder) -> Program:
+    def _write(self, transaction: Transaction) -> Steps[None]:
         """Run one statement, without locks if the client's rights allow that."""
-        queues, table = self.queues, self.rng.choice(self._tables)
+        locks, actor, table = self.client.locks, transaction.actor, self.rng.choice(self._tables)
+        sent: list[Promise[bool]] = []
+
+        def apply() -> None:
+            self.cluster.append()
+            self.model.counted["unlocked_write"] += 1
+            self.model.on_unlocked_write(actor, table)
+
         if self.rng.random() < 0.5:
-            for mode in (None, LockMode.ROW_EXCLUSIVE):
-                trial = Trial(holder, table, [], mode=mode, n_wanted=0)
-                if not queues.covers(trial):
-                    yield from self._await(trial, Pending(holder.actor, self.model.now_s), [])
-            has_rights = all(queues.may_write_unlocked(Space(table, x)) for x in (False, True))
-            if has_rights and not (
-                queues.counts.get(table) or queues.may_block(table, LockMode.ROW_EXCLUSIVE)
-            ):
-                yield from submit(self.client, holder, partial(self._log_write, holder, table), table)
+            yield from locks.request_rights([table])
+            if locks.unless_locked([table], lambda: sent.append(self.client.submit(actor, apply, table))):
+                yield from sent
                 return
-        yield from self._lock(holder, Claim(table, None, LockMode.ROW_EXCLUSIVE))
+        yield from transaction.lock(Claim(table, None, LockMode.ROW_EXCLUSIVE))
         for row in self.rng.sample(ROWS, 2):
-            yield from self._lock(holder, Claim(table, row, LockStrength.NO_KEY_UPDATE))
-        yield from commit(self.client, holder)
+            yield from transaction.lock(Claim(table, row, LockStrength.NO_KEY_UPDATE))
+        yield from transaction.commit()
 
-    def _log_write(self, holder: ModelHolder, table: int) -> None:
-        self.cluster.append()
-        self.model.counted["unlocked_write"] += 1
-        self.model.on_unlocked_write(holder.actor, table)
-
-    # Locks in the Config.
-
-    def _lock_advisory(self) -> Program:
+    def _lock_advisory(self) -> Steps[None]:
         row, strength = self.rng.choice(ROWS[:2]), self.rng.choice((LockStrength.SHARE, LockStrength.UPDATE))
-        yield from self._lock(self._advisory, Claim(ADVISORY, row, strength))
+        yield from self._advisory.lock(Claim(ADVISORY, row, strength))
         if bytes([row]) in self.cluster.config.named:
-            yield from self._watch(self._advisory, NamedKey(bytes([row]), 0, is_exclusive=True))
-
-    def _meet_logged(self, holder: ModelHolder, table: int) -> Program:
-        """Wait for a table's lock in the Config as a writer does, or take that lock."""
-        schema = self.cluster.config.tables[table]
-        if self.model.table_owners.get(table) is holder.actor:
-            return
-        if schema.locked_by is not None:
-            yield from self._watch(holder, self.rng.choice((TableState.of(schema), TableTurn(table))))
-        yield from submit(self.client, holder, partial(self._log_table_lock, holder, table))
-
-    def _log_table_lock(self, holder: ModelHolder, table: int) -> None:
-        if self.cluster.config.tables[table].locked_by is None:
-            self.cluster.set_table_lock(table, self.client.identity)
-            self.model.table_owners[table] = holder.actor
-
-    def _watch(self, holder: ModelHolder, lock: LoggedLock) -> Program:
-        now_s, table = self.model.now_s, None if isinstance(lock, NamedKey) else lock.table
-        pending = Pending(holder.actor, now_s, logged_table=table)
-        yield from self._await(LoggedWait(holder, lock, since_s=now_s), pending, [])
-
-    # Requests.
-
-    def _lock(self, holder: ModelHolder, claim: Claim) -> Program:
-        if holder.is_lost:
-            raise AbortError
-        if self._take_locally(holder, claim):
-            return
-        wait, pending = self._wait_for(holder, claim), Pending(holder.actor, self.model.now_s, claim)
-        if isinstance(wait, TableWait) and claim.mode == LockMode.SHARE:
-            wait.courtesy, pending.may_be_passed = Courtesy(set(self.queues.holders_for(wait))), True
-        if self.queues.own_blockers(wait):
-            self.model.counted["deadlock_in_client"] += 1
-            self.model.begin(pending)
-            self.model.end(pending, is_victim=True)
-            raise AbortError
-        yield from self._await(wait, pending, [claim])
-
-    def _try(self, holder: ModelHolder, claims: list[Claim]) -> Program:
-        """Request locks with NOWAIT or SKIP LOCKED."""
-        first, n_wanted = claims[0], self.rng.randint(1, len(claims))
-        if first.row is None:
-            trial = Trial(holder, first.table, [], mode=LockMode(first.mode))
-        else:
-            names, strength = list(map(_name_of, claims)), LockStrength(first.mode)
-            trial = Trial(holder, first.table, names, strength, n_wanted=n_wanted, skips=n_wanted == 1)
-        if self.queues.covers(trial):
-            for each in claims[:n_wanted]:
-                self._take_locally(holder, each)
-        else:
-            yield from self._await(trial, Pending(holder.actor, self.model.now_s), claims)
-
-    def _wait_for(self, holder: ModelHolder, claim: Claim) -> NameWait | TableWait:
-        if claim.row is None:
-            return TableWait(holder, claim.table, LockMode(claim.mode), since_s=self.model.now_s)
-        return NameWait(holder, _name_of(claim), LockStrength(claim.mode), since_s=self.model.now_s)
-
-    def _take_locally(self, holder: ModelHolder, claim: Claim) -> bool:
-        if _has(holder, claim):
-            return True
-        wait = self._wait_for(holder, claim)
-        if not (self.queues.covers(wait) and self.queues.can_grant(wait)):
-            return False
-        if isinstance(wait, NameWait):
-            self.queues.take(holder, wait.name, wait.strength)
-        else:
-            self.queues.take_table(holder, wait.table, wait.mode)
-        self.model.on_locked(holder.actor, claim, self.model.now_s)
-        return True
-
-    def _await(self, request: Wait | Trial, pending: Pending, claims: Sequence[Claim]) -> Program:
-        """Make a request, which is sometimes cancelled, and record those of `claims` that it obtains."""
-        holder = request.holder
-        assert isinstance(holder, ModelHolder)
-        if holder.is_lost:
-            raise AbortError
-        lacking = [each for each in claims if not _has(holder, each)]
-
-        def on_end(resume: Resume, outcome: str) -> None:
-            self.model.end(pending, is_victim=outcome == "deadlock")
-            for each in lacking:
-                if _has(holder, each) and not holder.is_lost:
-                    self.model.on_locked(holder.actor, each, pending.since_s)
-            resume(outcome)
-
-        outcome = yield from self._begin(request, pending, on_end)
-        if outcome == "cancelled":
-            self.model.counted["cancelled"] += 1
-        # After a timeout, a transaction can continue from a savepoint.
-        if holder.is_lost or outcome == "deadlock" or (outcome == "cancelled" and self.rng.random() < 0.5):
-            raise AbortError
-
-    def _begin(
-        self, request: Wait | Trial, pending: Pending, on_end: Callable[[Resume, str], None]
-    ) -> Generator[Callable[[Resume], None], str, str]:
-        def begin(resume: Resume) -> None:
-            request.context = partial(on_end, resume)
-            self.model.begin(pending)
-            if isinstance(request, Trial):
-                self.queues.begin_trial(request)
-            else:
-                self.queues.begin_wait(request, self.model.now_s)
-                self.queues.grant()
-            if self.rng.random() < 0.2:
-                timeout_s = self.rng.choice((0.003, 0.03, 0.3)) * self.rng.random()
-                self.client.later(timeout_s, partial(self.client.withdraw, request, "cancelled"))
-
-        return (yield begin)
-
-    def _revert(self, holder: ModelHolder, n_claims: int) -> None:
-        """Keep only the first locks of a holder, as a rollback to a savepoint does."""
-        queues, claims = self.queues, holder.actor.claims
-        for each in list(claims)[n_claims:]:
-            del claims[each]
-        kept = {_name_of(x): LockStrength(x.mode) for x in claims if x.row is not None}
-        names = [name for name, strength in holder.held.items() if kept.get(name) != strength]
-        tables = [(table, mode) for table, mode in holder.tables if (table, None, mode) not in claims]
-        for name in names:
-            if name in kept:
-                queues.weaken(holder, name, kept[name])
-            else:
-                queues.release(holder, [name])
-        queues.release_tables(holder, tables)
-        if holder.number in queues.known:
-            queues.report_release(holder, names, tables)
-        queues.grant(names)
-        self.client.resume_granted()
-
-
-def _name_of(claim: Claim) -> Name:
-    return (claim.table, (), ()) if claim.row == GATE else (claim.table, (0,), (claim.row,))
-
-
-def _has(holder: ModelHolder, claim: Claim) -> bool:
-    if claim.row is None:
-        return (claim.table, claim.mode) in holder.tables
-    return holder.held.get(_name_of(claim), -1) >= claim.mode
+            yield from self._advisory.watch(NamedKey(bytes([row]), 0, is_exclusive=True))
