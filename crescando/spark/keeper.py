@@ -8,7 +8,6 @@ removed the directory, or when the driver is gone. If it is killed, they end as 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import subprocess
 import sys
@@ -62,6 +61,10 @@ def keep(target: ConnectionInfo, ticket: PinTicket) -> None:
 
 
 def _start(directory: Path) -> None:
+    if os.name != "posix":  # The pin then has only its lease.
+        return
+    import fcntl
+
     with (directory / "keeper").open("a") as lock, suppress(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # The keeper inherits it.
         # The parent of a worker is the driver's JVM, or a daemon that ends with it.
