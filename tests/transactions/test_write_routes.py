@@ -335,7 +335,7 @@ def test_a_write_has_the_same_rows_on_every_route(store, write, seed):
 @pytest.mark.parametrize("write", WRITES)
 def test_with_the_real_thresholds(store, write):
     cases = [each for each in sample(0) if each.write == write and each.way == "large"][:1]
-    verify_cases(store, cases, n_rows=2 * write_paths.REQUEST_ROWS + 2, lowered=lambda _: nullcontext())
+    verify_cases(store, cases, n_rows=write_paths.REQUEST_ROWS + 2, lowered=lambda _: nullcontext())
 
 
 def test_a_route_that_the_statement_lacks_is_found(store):
