@@ -7,10 +7,10 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
-from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
 from crescando.transactions import write_paths
+from crescando.transactions.locks.implicit import ClaimedLocks
 from crescando.transactions.merging.merge import Merge
 from tests.cluster.test_large_writes import eventually
 from tests.cluster.test_merges import is_tidy, one
@@ -234,17 +234,18 @@ def test_a_prepared_write_passes_a_fork_with_other_rows(store, pair):
 
 def test_a_request_outlasts_the_holder_that_it_examines(store, monkeypatch):
     fill(store)
-    receive = Locker.receive_centrally
+    covered = ClaimedLocks._covered
     with store.session("b").begin(locks=True) as sharing:
         sharing.sql("UPDATE t SET n = 1 WHERE id = 2")
         ending = store.subsession().begin(locks=True)
         ending.sql(STATEMENTS["update"])
 
-        def receive_late(holder, *arguments):
-            holder.close()
-            return receive(holder, *arguments)
+        def end_after_reading(locks, *arguments, **options):
+            strengths = yield from covered(locks, *arguments, **options)
+            locks.holder.close()
+            return strengths
 
-        monkeypatch.setattr(Locker, "receive_centrally", receive_late)
+        monkeypatch.setattr(ClaimedLocks, "_covered", end_after_reading)
         assert not is_locked(store, 1)
         ending.rollback()
 

@@ -20,6 +20,9 @@ ADDITIONS = [
     Addition(
         "client:tuple[int,RowKeys]", 12, "An older client answers a question on this topic with nothing."
     ),
+    Addition(
+        "client.LockQuestion.waited_s", 12, "An older client ignores it, and treats the request as new."
+    ),
     Addition("locking.Answer.error", 12, _ANSWERS),
     Addition("locking.Answer.is_partial", 12, _ANSWERS),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),
