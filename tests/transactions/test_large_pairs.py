@@ -3,6 +3,7 @@
 import pytest
 
 from crescando.client.locks import requester
+from crescando.query.writes import conflict
 from crescando.transactions import write_paths
 from crescando.transactions.buffer import locking_overlay, lookups
 from crescando.transactions.locks import claims
@@ -58,6 +59,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(requester, "TOGETHER_MIN", 64)
     monkeypatch.setattr(requester, "ATTEMPT_MAX", 16)
     monkeypatch.setattr(lookups, "RANGE_MIN", 8)
+    monkeypatch.setattr(conflict, "LISTED_MIN", 50)
     monkeypatch.setattr(claims, "FETCHED_MAX", 8)
     monkeypatch.setattr(locking_overlay, "WRITTEN_KEYS_MAX", 8)
 

@@ -38,11 +38,13 @@ from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.writes.listed_rows import ListedRows
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
-from crescando.transactions import write_paths
 from crescando.types import HIDDEN
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
+
+LISTED_MIN = 1 << 14
+"""So many rows have one update with lists, since a client evaluates the wide updates slowly."""
 
 
 class Excluded(ResolvedColumn):
@@ -129,7 +131,7 @@ class ConflictUpdate:
         """Return whether the rows are many, and storage can find them by the hashes of their primary key."""
         is_primary = not self._computed and self._key == self._schema.declared_key
         is_hashed_by_value = not any(self._schema.column(name).type.is_packed for name in self._key)
-        return write_paths.is_large(intake.n_rows) and is_primary and is_hashed_by_value
+        return intake.n_rows >= LISTED_MIN and is_primary and is_hashed_by_value
 
     def _listed_update(self, intake: TypedRows, rows: Sequence[int], values: ParamValues) -> Request:
         """Return one update of the keys of some proposed rows, which looks their values up in lists.
