@@ -74,7 +74,8 @@ def moved(t, _):
 
 
 def lower_half(t, s):
-    return {x: y for x, y in t.items() if x < min(s)}
+    first = min(s)
+    return {x: y for x, y in t.items() if x < first}
 
 
 def columns(rows):
@@ -128,7 +129,7 @@ WRITES = {
     "merge": Write(f"{MERGE} {UPSERTS}", summed, "ot"),
     "merge-returning": Write(
         f"{MERGE} {UPSERTS} WHEN NOT MATCHED BY SOURCE THEN DELETE RETURNING t.id, t.v",
-        lambda t, s: {x: summed(t, s)[x] for x in s},
+        lambda t, s: {x: t.get(x, 0) + y for x, y in s.items()},
         "ot",
         returned=summed,
     ),
