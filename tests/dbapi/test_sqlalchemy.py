@@ -465,9 +465,10 @@ def test_isolation_level_decides_what_is_seen_and_is_reset(engine, store, t, lev
         assert connection.scalar(count) == seen
         connection.commit()
     with engine.connect() as connection:
-        assert connection.scalar(count) == 1
-        store.sql("INSERT INTO t VALUES (2, 'b')")
+        connection.exec_driver_sql("INSERT INTO t VALUES (3, 'c')")  # The default then reads no snapshot.
         assert connection.scalar(count) == 2
+        store.sql("INSERT INTO t VALUES (2, 'b')")
+        assert connection.scalar(count) == 3
 
 
 def test_for_update_prevents_a_lost_update_under_read_committed(engine, store, t):
