@@ -142,6 +142,8 @@ class LockingQuery(SqlPlan):
         if not self._clauses.can_lock(transaction):
             with transaction.writing():
                 return self.query.run(run, params)
+        if run.fetches is None and (handle := self.try_submit(transaction, params)) is not None:
+            return run.track(handle).result(run.left_s)
         values = self.values(params)
 
         def outermost(query: Query) -> Any:
