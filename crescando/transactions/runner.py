@@ -355,10 +355,8 @@ class StatementRunner:
         skips_duplicates = getattr(sources[0], "skips_duplicates", False)
         # A load would generate the values too, but could not return them.
         counted, overlay = self._counters_of(table), work.overlays.get(table.name)
-        writes, supplied = (
-            [bound_to(x, counted) for each in parts for x in each],
-            overlay and overlay.supplied_keys,
-        )
+        writes = [bound_to(x, counted) for each in parts for x in each]
+        supplied = None if overlay is None else overlay.supplied_keys
         may_return = work.may_fork and writes[0].shape.kind is Kind.INSERT
         generation = Generation(
             work.backend, work.home.current_values, writes, supplied, may_return=may_return

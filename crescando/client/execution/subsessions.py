@@ -8,7 +8,7 @@ from typing import Any, NoReturn, cast
 
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
-from crescando.client.futures.waiting import Steps
+from crescando.client.futures.waiting import DefaultTimeout, Steps
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.protocol.requests import Request
@@ -40,8 +40,8 @@ class SubsessionDispatcher(Dispatcher):
         super().__init__(root.unordered.backend, timeout_s)
         self.execution = execution
         self._root, self.lock, self.unread, self.renewals = root, root.lock, root.unread, root.renewals
-        settings = timeout_s, type(timeout_s), execution
-        if settings == (root.timeout_s, type(root.timeout_s), root.execution):
+        settings = timeout_s, isinstance(timeout_s, DefaultTimeout), execution
+        if settings == (root.timeout_s, isinstance(root.timeout_s, DefaultTimeout), root.execution):
             self.statements = root.statements
         else:
             self.statements = root.subsession_caches.setdefault(settings, OrderedDict())

@@ -101,7 +101,7 @@ def _restored(name: WireName) -> Name:
     return name[0], name[1], _restored_key(name[2])
 
 
-def _restored_key(values: Key) -> Key:
+def _restored_key(values: Sequence[Any]) -> Key:
     """Restore `integrity.keys.NULL`, which arrives as a list, and the NaN that matches itself in a dict."""
     return tuple([_restored_key(x) if type(x) is list else x if x == x else math.nan for x in values])
 
@@ -202,7 +202,8 @@ def only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[K
 
 
 def _only_locked(locker: Asker, rows: Sequence[tuple[Name, Key]]) -> Steps[list[Key]]:
-    question = LockQuestion(rows[0][0][0], locker.number, *zip(*rows, strict=True))
+    names, keys = zip(*rows, strict=True)
+    question = LockQuestion(names[0][0], locker.number, names, keys)
     answers = yield from ask(
         locker.questions, _WRITTEN, question, (yield from locker.sharers(question.table))
     )
