@@ -5,14 +5,17 @@ from msgspec.structs import replace
 from crescando.client.locks import foreign, implicit
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.questions import Questions, Reply
+from crescando.client.locks.table import LockTable
 from crescando.locking import delegate, lock_manager
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.delegation import Delegations
 from crescando.locking.lock_manager import LockManager
+from crescando.locking.messages import End, Release
 from crescando.locking.queues import LockQueues
 from crescando.locking.recovery import Recovery
 from crescando.locking.sessions import Session
+from crescando.testing.simulation.lock_protocol import workload
 from crescando.transactions.locks.implicit import ClaimedLocks
 
 PLANTS = {}
@@ -72,6 +75,15 @@ def unconfirmed_deadlocks(monkeypatch):
             suspicion.probes.clear()
 
     follow(monkeypatch, Deadlocks, "examine", trust)
+    # A request seldom overtakes a withdrawal, so releases wait for the client's next other message.
+    monkeypatch.setattr(workload, "_KINDS", ("hub",))
+    original = LockTable.take_requests
+
+    def take_requests(self):
+        is_withdrawal = all(isinstance(each, Release | End) for each in self.queues.outbox)
+        return None if is_withdrawal else original(self)
+
+    monkeypatch.setattr(LockTable, "take_requests", take_requests)
 
 
 @plant("exclusion")
