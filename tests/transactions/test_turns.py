@@ -313,7 +313,8 @@ def test_a_function_that_waits_for_another_session_loses_its_fence(pair, monkeyp
     def function(transaction):
         transaction.sql("SELECT n FROM parent WHERE id = 3")
         if next(attempts) <= starvation.STARVED_CONFLICTS:
-            increment(first)
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(increment, first).result()
         transaction.sql("UPDATE parent SET n = -n WHERE id = 3")
 
     second.run_transaction(function)

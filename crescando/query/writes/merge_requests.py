@@ -34,7 +34,7 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.locks.rows import rows_to_write
 from crescando.query.logical.building import selecting
 from crescando.query.logical.merge_into import MergeInto
-from crescando.query.logical.plan import Query
+from crescando.query.logical.plan import Query, Subquery, operands
 from crescando.query.logical.volatility import is_volatile
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.input_order import PROPOSED
@@ -74,8 +74,12 @@ class MergeRequests:
             selected = MergeInput(narrowed, self._old_columns, parts.returning.foreign, numbered).query
             return calls.input if (calls := EffectSteps.of_outputs(selected)) else selected
 
-        # A commit then validates only the rows with the source's keys. Row numbers need all rows.
-        narrowing = Narrowing(None if numbered is merge.target else merge.matches(), with_test)
+        # A commit then validates only the rows with the source's keys. Row numbers need all rows, and
+        # another plan could evaluate a failing subquery that no row needs.
+        has_subquery = any(isinstance(each, Subquery) for each in operands(merge.terms()))
+        narrowing = Narrowing(
+            None if numbered is merge.target or has_subquery else merge.matches(), with_test
+        )
         self.query = RestrictedQuery(parts.context, query, merge.target, narrowing)
         # The columns are bound as ``c = c``; `ListedRows` substitutes their values.
         unchanged = tuple((name, ColumnName(name)) for name in parts.assigned)
