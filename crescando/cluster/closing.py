@@ -8,7 +8,7 @@ import os
 import sys
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, NamedTuple, TextIO
 from weakref import WeakKeyDictionary, WeakSet
@@ -96,6 +96,7 @@ def _wait_for_unused() -> None:
 
 def _close(store: Store[Any]) -> None:
     try:
+        store._abort_when_awaited()
         store._finish_writes(STALL_S)
     finally:
         store._finish_and_close(CLOSE_S)
@@ -127,6 +128,7 @@ class _ExitHandler:
 
     def __call__(self) -> None:
         for store in _own_stores():
+            store._abort_when_awaited()
             store._finish_writes(STALL_S)
 
     def __del__(self) -> None:
@@ -167,12 +169,27 @@ def _close_all() -> None:
             stack.callback(_close, store)
 
 
+def _after_main_thread() -> None:
+    """The interpreter now joins the threads, which may be waiting for the transactions that are left open."""
+    for store in _own_stores():
+        store._abort_when_awaited(owner=threading.get_ident())
+        store._abort_when_awaited(is_due=_is_application_over)
+
+
+def _is_application_over() -> bool:
+    """Return whether the interpreter waits only for the threads of stores."""
+    awaited = (x for x in threading.enumerate() if not x.daemon and x is not threading.main_thread())
+    return all(each.name.startswith("crescando") for each in awaited)
+
+
 def _register(store: Store[Any], claim: Claim | None) -> None:
     _open[store] = claim
     if any(each.pid == os.getpid() for each in _handlers):
         return
     _handlers.add(handler := _ExitHandler())
     atexit.register(handler)
+    with suppress(RuntimeError):  # The main thread has already ended.
+        threading._register_atexit(_after_main_thread)  # type: ignore[attr-defined]
     module = sys.modules.get("multiprocessing")
     if module and module.parent_process() is not None and module.get_start_method() != "spawn":
         from multiprocessing.util import Finalize

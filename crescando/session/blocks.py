@@ -93,6 +93,12 @@ class Blocks:
             if (transaction := core.transaction) is not None and transaction.on_end is not None:
                 transaction.rollback()
 
+    def transactions(self, owner: int | None = None) -> list[TransactionDispatcher]:
+        """Return the open transactions of all executors, or those that belong to the thread `owner`."""
+        blocks = self._blocks.copy().values()
+        cores = self.cores() if owner is None else [x.core for x in blocks if x.owner.runs_in(owner)]
+        return [transaction for each in cores if (transaction := each.transaction) is not None]
+
     def _find(self) -> _Block | None:
         """Return the caller's open block. The session's next statement follows those that it is ending."""
         for key in inherited_keys():
@@ -115,6 +121,16 @@ class Blocks:
             return None
         core.catch_up()
         return transaction
+
+    def home_of_caller(self) -> Dispatcher:
+        """Return the dispatcher for a blocking call that is no part of the caller's block.
+
+        Within a block it avoids the session's queue, where another's write may be waiting for that block.
+        """
+        if not self._blocks or (block := self._find()) is None:
+            return self._session
+        block.core.catch_up()
+        return block.transaction.home
 
     @cached_property
     def _home(self) -> Dispatcher:

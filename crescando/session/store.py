@@ -8,6 +8,8 @@ depend on how a cluster is built.
 from __future__ import annotations
 
 import inspect
+import threading
+import weakref
 from asyncio import _get_running_loop, run_coroutine_threadsafe
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
@@ -161,6 +163,7 @@ class Session:
         self._subsessions: set[Session] = set()
         self._visible = VisibleSchemas()
         self._blocks = Blocks(dispatcher)
+        self._begun: set[weakref.ref[TransactionDispatcher]] = set()
         self._on_close: Callable[[], None] | None = None
 
     @property
@@ -727,7 +730,16 @@ class Session:
         from crescando.session.interactive import SerializableTransaction
 
         def call(dispatcher: TransactionDispatcher) -> T:
-            value = function(SerializableTransaction(dispatcher, self.table))
+            use, thread = self._dispatcher.lock_use, threading.get_ident()
+            assert use is not None
+            try:
+                if dispatcher.may_block_caller:
+                    use.attempts[id(dispatcher)] = lambda x, wait: (
+                        x == thread and dispatcher.is_awaited_by(wait)
+                    )
+                value = function(SerializableTransaction(dispatcher, self.table))
+            finally:
+                use.attempts.pop(id(dispatcher), None)
             if inspect.iscoroutine(value):
                 value.close()
                 raise StatementError(
@@ -738,7 +750,8 @@ class Session:
         self._dispatcher.check_entry()
         refuse_blocking()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only, locks), replans=True)
+        mode = Mode.of(isolation, read_only, locks)
+        return retrying(self._blocks.home_of_caller(), call, seconds, mode, replans=True)
 
     async def run_transaction_async(
         self,
@@ -794,6 +807,7 @@ class Session:
         dispatcher = TransactionDispatcher(
             self._dispatcher, seconds, None, Mode.of(isolation, read_only, locks)
         )
+        self._begun.add(weakref.ref(dispatcher, self._begun.discard))
         return SerializableTransaction(dispatcher, self.table)
 
     def write_batch(self) -> WriteBatch:
@@ -1084,7 +1098,7 @@ class Session:
         """
         from crescando.session.pinned_snapshot import Pinned
 
-        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s))
+        return Pinned._of(pin(self._blocks.home_of_caller(), tables, lease_s, timeout_s))
 
     def read_pinned(
         self,
@@ -1163,18 +1177,29 @@ class Session:
             self._close(time.monotonic() + seconds)
 
         try:
-            self._roll_back_blocks()
+            for each in self._family():  # The pending writes may be waiting for their locks.
+                each._blocks.roll_back()
+            self._abort_when_awaited()
             if timeout_s is None:
                 self._finish_writes(STALL_S)
         finally:
             run_procedure(close, must_finish=True)
             flush_logs()
 
-    def _roll_back_blocks(self) -> None:
-        """End the open transactions of BEGIN, for whose locks the pending writes may be waiting."""
-        self._blocks.roll_back()
-        for each in self._subsessions.copy():
-            each._roll_back_blocks()
+    def _family(self) -> list[Session]:
+        """Return this session, and those that close with it."""
+        return [self, *(x for each in self._subsessions.copy() for x in each._family())]
+
+    def _abort_when_awaited(self, is_due: Callable[[], bool] | None = None, owner: int | None = None) -> None:
+        """Pass the open transactions to `abort_when_awaited`, or only the blocks of the thread `owner`."""
+        family = self._family()
+        opened = [x for each in family for x in each._blocks.transactions(owner)]
+        if owner is None:
+            opened += [x for each in family for begun in each._begun.copy() if (x := begun()) is not None]
+        if opened:
+            from crescando.session.leftovers import abort_when_awaited
+
+            abort_when_awaited([each._dispatcher for each in family], opened, is_due)
 
     def _take_unread_error(self) -> Exception | None:
         return self._dispatcher.unread.take_error()
@@ -1419,10 +1444,8 @@ class Store[C](Session):
             if self._sessions.get(name) is session:
                 del self._sessions[name]
 
-    def _roll_back_blocks(self) -> None:
-        super()._roll_back_blocks()
-        for session in self._sessions.copy().values():
-            session._roll_back_blocks()
+    def _family(self) -> list[Session]:
+        return [*super()._family(), *(x for each in self._sessions.copy().values() for x in each._family())]
 
     def _finish_writes(self, stall_s: float) -> None:
         super()._finish_writes(stall_s)

@@ -115,6 +115,8 @@ class TransactionDispatcher(Dispatcher):
         self.is_retried = remaining_s is not None
         self._home, self._remaining_s = home, remaining_s
         self.mode = mode.with_locks if home.locking.is_default else mode
+        self.may_block_caller = self.mode.locks
+        """Whether a function that waits for this attempt's locks would never commit."""
         self._work = work = Workspace(self, home, self.mode)
         self._sender, self._locker = work.sender, work.locker
         self._runner = StatementRunner(work)
@@ -165,7 +167,16 @@ class TransactionDispatcher(Dispatcher):
 
     def is_awaited_by(self, wait: Wait) -> bool:
         """Return whether one of its locks stops the wait of another transaction or write."""
-        return self._locker is not None and self._locker.table.is_blocked_by(wait, self._locker.party)
+        if self._locker is not None and self._locker.table.is_blocked_by(wait, self._locker.party):
+            return True
+        locks, draft = self._work.used_table_locks, self._work.draft
+        # The lock table does not know the owner of a fenced attempt's tables.
+        fenced = () if draft is None or draft.is_closed else draft.catalog.stored
+        return locks is not None and locks.is_awaited_by(wait, fenced)
+
+    def abort_if_open(self, error: Exception) -> None:
+        """See `Abortable.abort_if_open`."""
+        self._work.abort_if_open(error)
 
     def statement_locks(self) -> TableLocks:
         """Return further table locks on behalf of the transaction, which the caller must close."""
@@ -782,8 +793,11 @@ class TransactionDispatcher(Dispatcher):
         if not retry.is_starved:
             return None
         from crescando.transactions.forks.fenced_attempts import fence_attempt
+        from crescando.transactions.starvation import FORGIVEN_FENCES
 
-        return fence_attempt(self._work, retry.begin_fenced(), retry.limit_s)
+        names = retry.begin_fenced()
+        self.may_block_caller = retry.n_fenced > FORGIVEN_FENCES
+        return fence_attempt(self._work, names, retry.limit_s)
 
     def abort(self, error: ConflictError) -> None:
         """End an attempt, so that its retry begins another."""

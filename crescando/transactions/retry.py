@@ -12,13 +12,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async, within
-from crescando.client.locks.deadlocks import LastingDeadlockError
+from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller
 from crescando.client.locks.table import LockTable
 from crescando.engine.guard import unguarded
 from crescando.errors import (
@@ -28,6 +29,7 @@ from crescando.errors import (
     SnapshotExpiredError,
     TableChangedError,
 )
+from crescando.locking.queues import Wait
 from crescando.schema import TableSchema
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 from crescando.transactions.starvation import Retry
@@ -54,10 +56,18 @@ def statement_mode(home: Dispatcher) -> Mode:
 class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
-    def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode, replans: bool) -> None:
+    def __init__(
+        self,
+        home: Dispatcher,
+        timeout_s: float,
+        mode: Mode,
+        replans: bool,
+        awaits_caller: Callable[[Wait], bool] | None = None,
+    ) -> None:
         self._home, self._timeout_s, self._replans = home, timeout_s, replans
         self._mode = self._next_mode = mode
         self._deadline = Deadline(timeout_s)
+        self._awaits_caller = awaits_caller
         self._n_conflicts, self.retry = 0, Retry(home)
         self._advice = "check that the store is available, or raise timeout_s"
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
@@ -67,7 +77,7 @@ class RetryPolicy:
     def _takes_locks(self) -> bool:
         """Whether an attempt must wait for the rows of others. It could not wait for the caller's BEGIN."""
         home = self._home
-        is_in_block = home.blocks is not None and home.blocks.transaction() is not None
+        is_in_block = (blocks := home.session.blocks) is not None and blocks.transaction() is not None
         return not (self._next_mode.is_read_only or is_in_block) and home.observes_locks
 
     def begin(self) -> TransactionDispatcher:
@@ -156,7 +166,7 @@ class RetryPolicy:
     def _await_change(self, table: TableSchema) -> Steps[None]:
         """Wait for a lock that would abort every attempt, and so have a turn before the next one."""
         locks = LockTable.of(self._home)
-        watched = locks.watch(table, self.left_s())
+        watched = for_caller(self._awaits_caller, locks.watch, table, self.left_s())
         try:
             yield watched.context.done
         finally:
@@ -206,7 +216,10 @@ def retrying[T](
 
     If each call `replans` its statements, it is also repeated after `TableChangedError`.
     """
-    attempts = RetryPolicy(home, timeout_s, mode, replans)
+    use, awaits_caller = home.root.lock_use, RUNNING.awaits_caller
+    if awaits_caller is None and use is not None and use.blocks:
+        awaits_caller = partial(use.awaits_thread, get_ident())
+    attempts = RetryPolicy(home, timeout_s, mode, replans, awaits_caller)
     with attempts.retry as retry:
         while True:
             dispatcher = attempts.begin()

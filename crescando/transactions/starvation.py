@@ -15,6 +15,9 @@ from crescando.common.clock import time
 STARVED_CONFLICTS, STARVED_S = 4, 1.0
 """An attempt is fenced after so many further conflicts, if its retry has lasted so long."""
 
+FORGIVEN_FENCES = 3
+"""In so many fenced attempts, a function that waits for its own fence merely runs again. Then it fails."""
+
 
 class Retry(Turn):
     """The conflicts of one retried operation, and the tables that its attempts have used."""
@@ -23,6 +26,7 @@ class Retry(Turn):
         super().__init__(session)
         self._start_s, self._n_conflicts = time.monotonic(), 0
         self._tables: set[str] = set()
+        self.n_fenced = 0
 
     @property
     def is_starved(self) -> bool:
@@ -38,4 +42,5 @@ class Retry(Turn):
     def begin_fenced(self) -> list[str]:
         """Return the tables that an attempt must fence. If it fails, ordinary attempts follow."""
         self._n_conflicts = 0
+        self.n_fenced += 1
         return sorted(self._tables)

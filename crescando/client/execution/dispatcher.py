@@ -113,6 +113,9 @@ class WriteOrder(Protocol):
     def submit_plain(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
         """Submit operations without rules, whose writes must wait for the row locks of others."""
 
+    def break_deadlock(self, operation: Pending, awaits_caller: Callable[[Wait], bool]) -> None:
+        """Fail the write that holds up an operation, if it waits for that operation's blocked caller."""
+
     def needs_planning(self, request: Request) -> bool:
         """Return whether an atomic write to a table without rules must be passed to `submit`."""
 
@@ -163,14 +166,17 @@ class LockUse:
     blocks : dict
         The open transactions that BEGIN has started in those sessions. Each has a function that returns
         whether only a given thread can release its lock for a wait.
+    attempts : dict
+        The same for the running functions of `run_transaction` whose transactions have locks.
     is_observed : bool
-        Whether a write has met one.
+        Whether a write has met one of the `blocks`.
     """
 
-    __slots__ = ("blocks", "is_observed")
+    __slots__ = ("attempts", "blocks", "is_observed")
 
     def __init__(self) -> None:
         self.blocks: dict[int, Callable[[int, Wait], bool]] = {}
+        self.attempts: dict[int, Callable[[int, Wait], bool]] = {}
         self.is_observed = False
 
     def must_observe(self) -> bool:
@@ -181,7 +187,8 @@ class LockUse:
 
     def awaits_thread(self, thread: int, wait: Wait) -> bool:
         """Return whether a wait cannot end while a thread is blocked."""
-        return any(needs(thread, wait) for needs in self.blocks.copy().values())
+        owned = (*self.blocks.copy().values(), *self.attempts.copy().values())
+        return any(needs(thread, wait) for needs in owned)
 
 
 class PrivateTables(Protocol):

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Callable, Generator, Iterable, Sequence
+from functools import partial
+from threading import get_ident
 from typing import Any, TypeVar
 
 import msgspec
@@ -23,7 +25,9 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import (
     Awaited,
     Deadline,
+    DefaultTimeout,
     Steps,
+    block,
     checked_timeout,
     first_wait_s,
     timeout_error,
@@ -46,6 +50,9 @@ from crescando.schema import TableSchema
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+DEADLOCK_CHECK_S = 0.5
+"""How often a blocked thread checks whether its operation waits for one of its own transactions."""
 
 PENDING = object()
 """Stands for a result that is not available yet."""
@@ -100,6 +107,11 @@ class _Handle[T]:
             return seconds
         deadline = Deadline(seconds)
         self._dispatcher.backend.flush(operation.number)
+        home = self._dispatcher.home
+        use, is_patient = home.lock_use, timeout_s is None or type(timeout_s) is DefaultTimeout
+        if use is not None and (use.blocks or use.attempts) and is_patient:
+            while (wait_s := deadline.wait_s()) and not block(operation, min(wait_s, DEADLOCK_CHECK_S)):
+                home.order.break_deadlock(operation, partial(use.awaits_thread, get_ident()))
         if not deadline.block(operation):
             raise timeout_error(self._name(), seconds)
         return deadline.left_s()

@@ -208,7 +208,7 @@ class PostgresExecutor:
         """Execute a statement; see `Session.sql`. `StatementRun` describes the options."""
         self._keep_order()
         try:
-            if (use := self._lock_use) is not None and use.blocks:
+            if (use := self._lock_use) is not None and (use.blocks or use.attempts):
                 awaits_caller = partial(use.awaits_thread, get_ident())
                 return for_caller(awaits_caller, self._run, text, params, timeout_s, may_stream, may_write)
             return self._run(text, params, timeout_s, may_stream, may_write)

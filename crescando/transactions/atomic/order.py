@@ -38,6 +38,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
 from crescando.common.threads import Future, new_mutex
 from crescando.engine.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
+from crescando.locking.queues import Wait
 from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.transactions.atomic.infallible import depends_on_parameters, returns_one_row
 from crescando.transactions.atomic.returned_size import needs_measuring
@@ -232,6 +233,15 @@ class SessionOrder:
             block_all([self.barrier()], timeout_s)
         if self._apart:
             block_all([each.pending for each in self._apart.copy()], timeout_s)
+
+    def break_deadlock(self, operation: Pending, awaits_caller: Callable[[Wait], bool]) -> None:
+        """See `WriteOrder.break_deadlock`."""
+        if (running := self._running) is None:
+            return
+        entries: list[_Entry] = [running, *self._waiting.copy()]
+        promises = chain.from_iterable(x.promises if isinstance(x, _Held) else (x.pending,) for x in entries)
+        if any(each is operation for each in promises):
+            running.break_deadlock(awaits_caller)
 
     def end_backoff(self) -> None:
         """End the pauses of writes, whose next attempts then find the session closed."""

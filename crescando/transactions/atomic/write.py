@@ -41,7 +41,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
-from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller
+from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller, self_deadlock
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
 from crescando.common.threads import Future
@@ -63,6 +63,7 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.expressions.binder.sizes import checked_size, size_of
+from crescando.locking.queues import Wait
 from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
@@ -245,6 +246,7 @@ class AtomicWrite:
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._generation = generation
         self._awaits_caller = RUNNING.awaits_caller
+        self._last_wait: Wait | None = None
         self._clock = CLOCK.get()  # Its steps can evaluate defaults, and run in another thread.
         self._returns: list[Promise[None]] = []
         self._plan(request)
@@ -518,13 +520,24 @@ class AtomicWrite:
         if self.is_cancelled and (woken := self._woken) is not None:
             woken.set_result(None)
 
+    def _note_wait(self, wait: Wait) -> bool:
+        """See `RUNNING.awaits_caller`. The caller of a handle may block only after the wait has begun."""
+        self._last_wait = wait
+        return self._awaits_caller is not None and self._awaits_caller(wait)
+
+    def break_deadlock(self, awaits_caller: Callable[[Wait], bool]) -> None:
+        """Fail if it waits for a transaction of a thread that has blocked on it."""
+        if (wait := self._last_wait) is not None and awaits_caller(wait):
+            self._awaits_caller = awaits_caller  # A watch of the catalog ignores the error, and begins again.
+            LockTable.of(self._dispatcher).withdraw(wait, self_deadlock())
+
     def _until_cancelled(self, steps: Steps[_T]) -> Steps[_T]:
         """Run steps, but end them after a cancellation unless the write may have taken effect."""
         has_effect = False
         with closing(steps):
             while True:
                 try:
-                    awaited = for_caller(self._awaits_caller, self._clock.run, next, steps)
+                    awaited = for_caller(self._note_wait, self._clock.run, next, steps)
                 except StopIteration as stop:
                     return cast("_T", stop.value)
                 if not (has_effect or awaited.done()):

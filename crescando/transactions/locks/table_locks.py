@@ -18,7 +18,7 @@ from crescando.errors import LockNotAvailableError
 from crescando.locking.messages import TableState
 from crescando.locking.modes import LockMode as LockMode
 from crescando.locking.modes import LockStrength
-from crescando.locking.queues import NEW_OBJECTS
+from crescando.locking.queues import NEW_OBJECTS, LoggedWait, Wait
 from crescando.schema import TableSchema
 
 
@@ -82,6 +82,12 @@ class TableLocks:
     def await_change(self, table: TableSchema) -> Steps[None]:
         """Wait until the catalog's lock on this version of a table has ended or changed."""
         return self._locker.await_logged(TableState.of(table), table)
+
+    def is_awaited_by(self, wait: Wait, fenced: Container[int]) -> bool:
+        """Return whether these locks, or those on the `fenced` tables in the catalog, stop another's wait."""
+        if isinstance(wait, LoggedWait) and isinstance(wait.lock, TableState) and wait.lock.table in fenced:
+            return wait.holder.party is not self._locker.party
+        return self._locker.table.is_blocked_by(wait, self._locker.party)
 
     def belong_to(self, transaction: Abortable) -> None:
         """See `Locker.belong_to`."""
