@@ -565,6 +565,8 @@ class AtomicWrite:
     def _attempts(self, pause: Pause, is_overtaken: bool) -> Steps[WriteOutcome]:
         dispatcher, sent = self._dispatcher, self.sent
         reason, end_s = "", time.monotonic() + dispatcher.timeout_s
+        if _has_locked_relative(dispatcher, self._request):
+            self._retry.take(self._used_tables())  # Its first attempt may already outlast that lock.
         for n_failures in count():
             try:
                 if reason == CONFLICT_MESSAGE and (yield from self._is_blocked()):
@@ -620,7 +622,7 @@ class AtomicWrite:
                     raise
                 reason, is_overtaken = _ALTERED, False
             sent, has_waited, self._has_waited = None, self._has_waited, False
-            if reason == _ALTERED:
+            if reason in ("", _ALTERED):  # A conflict has taken its turns already.
                 self._retry.take(self._used_tables())
             if n_failures and not has_waited:
                 ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(n_failures, 16))
@@ -950,6 +952,13 @@ def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOu
 def completed(request: Request, writes: Sequence[Request]) -> Request:
     """Return a request with its writes replaced by those that `Generation` has completed."""
     return combine_writes(writes) if request.steps else writes[0]
+
+
+def _has_locked_relative(session: Dispatcher, request: Request) -> bool:
+    schema = _schema(request)
+    if not (schema.enforced or schema.referenced_by):
+        return False
+    return any(each and each.locked_by for each in map(session.catalog().get, related_names(schema)))
 
 
 def _is_fenced(writes: Sequence[Request]) -> bool:
