@@ -26,6 +26,9 @@ from crescando.locking.messages import Granted
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import Holder, Name
 
+YIELDS_MAX = 3
+"""How often a request yields to a large write that still waits. Two of those could yield to each other."""
+
 
 class LateExamination:
     """The examination of names that a transaction requests from the manager."""
@@ -35,6 +38,7 @@ class LateExamination:
         self._before = {name: locker.held.get(name) for name in names}
         self._n_failures = Counter[Name]()
         """How often a large write could not take each, because it had a further holder."""
+        self._n_yields = 0
         self.since_s = time.monotonic()
         """When the first request began, which gives the later ones their place in the queue."""
 
@@ -50,10 +54,12 @@ class LateExamination:
         claimed = [name for name in busy if not coverage[name][1]]
         # A wait has ended a further holder, but two requesters must not exchange a name forever.
         n_failures_max = 2 if reply is not None and reply.has_waited else 1
-        if claimed == busy and all(self._n_failures[name] >= n_failures_max for name in claimed):
+        has_failed = all(self._n_failures[name] >= n_failures_max for name in claimed)
+        if claimed == busy and (has_failed or self._n_yields >= YIELDS_MAX):
             return True
         self.release(taken)
         if claimed:
+            self._n_yields += 1
             coverage = yield from examine_everywhere(locker, claimed, examiners, self._waited_s())
             self._n_failures.update(name for name, (_, is_explicit) in coverage.items() if not is_explicit)
         return False
