@@ -30,7 +30,7 @@ from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import RowKeys
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -75,9 +75,6 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-_PRECEDES_WRITE = "precedes a write"
-"""In the statement cache, marks the first query of a transaction that has then written."""
-
 
 class TransactionDispatcher(Dispatcher):
     """A dispatcher that records reads and buffers writes until the commit.
@@ -96,8 +93,8 @@ class TransactionDispatcher(Dispatcher):
     _savepoints: Savepoints | None = None
     _sole_reader: object = None
     """The `READER` of the latest `mark_reads`, until a statement begins in another context."""
-    _first_query: Shape | bool = False
-    """While it reads a snapshot that its first write leaves, the shape of its first query, or else True."""
+    _has_only_read = False
+    """Whether it reads a snapshot that its first write leaves."""
     draft: Draft | None = None
     """Set at its first DDL that rolls back."""
     on_end: Callable[[], None] | None = None
@@ -368,25 +365,19 @@ class TransactionDispatcher(Dispatcher):
             refuse_change()
         if self.mode.is_read_only:
             raise ReadOnlyError("the transaction is read-only; begin one without READ ONLY to write")
-        if self._first_query is not False:
+        if self._has_only_read:
             self._end_queries()
 
-    def _begin_queries(self, shape: Shape | None) -> None:
-        """Request a snapshot at a first query, so that the transaction cannot conflict if it only reads.
-
-        A snapshot doubles the cost of a short transaction. It is therefore omitted for a query that an
-        earlier transaction has begun with and then written, until such a transaction commits without a write.
-        """
-        if self.mode != DEFAULT_MODE or self.is_retried or self._work.n_writing or self.draft is not None:
-            return
-        self._first_query = shape or True
-        self._work.needs_snapshot = shape is None or (_PRECEDES_WRITE, id(shape)) not in self.statements
+    def _begin_queries(self) -> None:
+        """Request a snapshot at a first query, so that the transaction cannot conflict if it only reads."""
+        if self.mode == DEFAULT_MODE and not (
+            self.is_retried or self._work.n_writing or self.draft is not None
+        ):
+            self._has_only_read = self._work.needs_snapshot = True
 
     def _end_queries(self) -> None:
         """Let the first write and all later statements see the latest commits, which avoids conflicts."""
-        work, shape, self._first_query = self._work, self._first_query, False
-        if shape is not True and (key := (_PRECEDES_WRITE, id(shape))) not in self.statements:
-            self._home.cache(key, shape)
+        work, self._has_only_read = self._work, False
 
         def steps() -> Steps[list[Any]]:
             work.needs_snapshot = False
@@ -461,7 +452,7 @@ class TransactionDispatcher(Dispatcher):
     def _begin_own_read(self, schemas: Collection[TableSchema]) -> Steps[tuple[Snapshot | None, bool] | None]:
         self.check_usable()
         if not self._has_begun:
-            self._begin_queries(None)
+            self._begin_queries()
         self._has_begun = True
         work, tables = self._work, [each.name for each in schemas]
         if work.needs_snapshot or self._queue or work.is_busy or (self._locker and self._locker.lenders):
@@ -566,7 +557,7 @@ class TransactionDispatcher(Dispatcher):
         if is_write:
             self.check_writable()
         elif not self._has_begun:
-            self._begin_queries(parts[0][0].shape)
+            self._begin_queries()
         with self.lock:
             self.has_written |= is_write
             is_recorded, repeats = self._begin_statement(is_write)
@@ -614,7 +605,7 @@ class TransactionDispatcher(Dispatcher):
         """Queue reads of any tables as one statement that sees a single state."""
         self.check_usable()
         if not self._has_begun:
-            self._begin_queries(requests[0].shape)
+            self._begin_queries()
         with self.lock:
             is_recorded, repeats = self._begin_statement(False)
             steps = self._runner.statement(self._runner.read_together(requests, is_recorded), repeats)
@@ -946,8 +937,6 @@ class TransactionDispatcher(Dispatcher):
             yield from self.verify_steps()
             raise
         self._is_ended = True
-        if self._first_query is not False:
-            self.statements.pop((_PRECEDES_WRITE, id(self._first_query)), None)
         position = yield from self._complete()
         self._work.setting_undo.clear()
         return position

@@ -186,33 +186,32 @@ READS = {
 }
 
 
-def begin_after_a_writer(store, query, key):
-    """Begin a transaction that takes no snapshot if it starts with a query."""
-    writer = store.begin()
-    one(writer, query, key)
-    writer.sql("INSERT INTO log VALUES (1)")
-    writer.rollback()
-    return store.begin()
+def begin_attempt(store):
+    """Begin a transaction that takes no snapshot, like the first attempt of `run_transaction`."""
+    tx = store.begin()
+    tx._dispatcher._begin_queries = lambda: None
+    return tx
 
 
 @pytest.mark.parametrize("first", [TOTAL, JOIN, "SELECT n FROM t WHERE id = 1"])
 def test_without_a_level_a_reader_sees_one_state_and_commits(store, first):
-    tx = store.subsession(timeout_s=77).begin()  # It has its own statement cache.
+    tx = store.begin()
     before = one(tx, first)
     store.sql("UPDATE t SET n = 2")
     assert (one(tx, first), one(tx, TOTAL), tx.commit()) == (before, 100, None)
 
 
-def test_the_first_write_leaves_the_snapshot_and_later_transactions_omit_it(store):
-    session, query = store.subsession(timeout_s=78), READS["lookups"]
-    for has_snapshot, writes in (True, True), (False, True), (False, False), (True, False):
-        with session.begin() as tx:
+def test_a_transaction_reads_one_state_until_its_first_write(store):
+    query = READS["lookups"]
+    for n, writes in enumerate([True, True, False, True], 10):
+        with store.begin() as tx:
             one(tx, query, 0)
-            assert (tx._dispatcher.snapshot is not None) == has_snapshot
-            store.sql("UPDATE t SET n = 5 WHERE id = 1")
+            store.sql("UPDATE t SET n = ? WHERE id = 1", (n * 10,))
             if writes:
                 tx.sql("UPDATE t SET n = n + 1 WHERE id = 1")
-                assert one(tx, query, 1) == 6
+                assert one(tx, query, 1) == n * 10 + 1
+            else:
+                assert one(tx, query, 1) == (n - 1) * 10 + 1
 
 
 @quick_cover
@@ -220,7 +219,7 @@ def test_the_first_write_leaves_the_snapshot_and_later_transactions_omit_it(stor
 @pytest.mark.parametrize("n_reads", [2, 3, read_point.BUDGET + 5])
 @pytest.mark.parametrize("is_stale", [False, True])
 def test_without_a_level_only_writes_before_the_last_read_conflict(store, kind, n_reads, is_stale):
-    tx = begin_after_a_writer(store, READS[kind], 0)
+    tx = begin_attempt(store)
     for key in range(n_reads - 1):
         assert one(tx, READS[kind], key) == 1
     store.sql("UPDATE t SET n = 2 WHERE id >= ? OR id = ?", (n_reads - 1, 0 if is_stale else -1))
