@@ -35,7 +35,7 @@ from crescando.client.execution.dispatcher import (
     Party,
     ViewPlanner,
 )
-from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
+from crescando.client.execution.handles import DEADLOCK_CHECK_S, ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.placement_advice import Advice
 from crescando.client.execution.subsessions import (
     ReadOnlyDispatcher,
@@ -1181,6 +1181,7 @@ class Session:
                 each._blocks.roll_back()
             self._abort_when_awaited()
             if timeout_s is None:
+                self._fail_deadlocked_writes()
                 self._finish_writes(STALL_S)
         finally:
             run_procedure(close, must_finish=True)
@@ -1189,6 +1190,14 @@ class Session:
     def _family(self) -> list[Session]:
         """Return this session, and those that close with it."""
         return [self, *(x for each in self._subsessions.copy() for x in each._family())]
+
+    def _fail_deadlocked_writes(self) -> None:
+        """Wait for the queued writes, and fail those that wait for the caller's BEGIN on another session."""
+        use, order = self._dispatcher.lock_use, self._dispatcher.order
+        if use is not None and use.blocks and not self.is_closed:
+            decided = order.barrier()
+            while use.blocks and not block_all([decided], DEADLOCK_CHECK_S):
+                order.break_deadlock(None, partial(use.awaits_thread, threading.get_ident()))
 
     def _abort_when_awaited(self, is_due: Callable[[], bool] | None = None, owner: int | None = None) -> None:
         """Pass the open transactions to `abort_when_awaited`, or only the blocks of the thread `owner`."""

@@ -45,6 +45,25 @@ def test_the_result_of_a_write_does_not_wait_for_the_callers_block(store, holdin
     assert store.sql("SELECT n FROM t").rows() == [(10,)]
 
 
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda x: x.sql_many("UPDATE t SET n = ? WHERE id = 1", [(7,), (8,)]),
+        lambda x: x.submit_write_batch([x.table("t").prepare_update("id = 1", "n = 7").bind()]).result(),
+        lambda x: (x.table("t").update("id = 1", "n = 7"), x.close()),
+    ],
+    ids=["sql_many", "batch", "close"],
+)
+def test_no_other_call_waits_for_the_callers_block(store, write):
+    other = store.session("other")
+    store.sql("BEGIN")
+    store.sql(ADD)
+    with pytest.raises(DeadlockError):
+        write(other)
+    store.sql("COMMIT")
+    assert store.sql("SELECT n FROM t").rows() == [(1,)]
+
+
 def test_a_function_does_not_wait_for_the_ddl_of_the_callers_block(store):
     store.sql("BEGIN")
     store.sql("ALTER TABLE t ADD COLUMN m int")

@@ -113,8 +113,8 @@ class WriteOrder(Protocol):
     def submit_plain(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
         """Submit operations without rules, whose writes must wait for the row locks of others."""
 
-    def break_deadlock(self, operation: Pending, awaits_caller: Callable[[Wait], bool]) -> None:
-        """Fail the write that holds up an operation, if it waits for that operation's blocked caller."""
+    def break_deadlock(self, operation: Pending | None, awaits_caller: Callable[[Wait], bool]) -> None:
+        """Fail the write that holds up an operation or the queue, if it waits for the blocked caller."""
 
     def needs_planning(self, request: Request) -> bool:
         """Return whether an atomic write to a table without rules must be passed to `submit`."""

@@ -617,6 +617,9 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
+        self._dispatcher.check_process()
+        if isinstance(self._operation, SentOperation) and not self._operation.done():
+            timeout_s = self._block_on(self._operation, timeout_s)
         return self._checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:

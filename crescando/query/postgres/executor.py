@@ -247,7 +247,10 @@ class PostgresExecutor:
         with self._classifying(text):
             command_of(text)
             sets = Parameters.of_sets(text := requoted(text), list(params_list))
-            return self._clock(text).run(
+            use = self._lock_use
+            return for_caller(
+                None if use is None else partial(use.awaits_thread, get_ident()),
+                self._clock(text).run,
                 self._executor.in_transaction,
                 timeout_s,
                 lambda run: self._translating(run, text, partial(self._write_many, run, text, sets)),

@@ -234,13 +234,13 @@ class SessionOrder:
         if self._apart:
             block_all([each.pending for each in self._apart.copy()], timeout_s)
 
-    def break_deadlock(self, operation: Pending, awaits_caller: Callable[[Wait], bool]) -> None:
+    def break_deadlock(self, operation: Pending | None, awaits_caller: Callable[[Wait], bool]) -> None:
         """See `WriteOrder.break_deadlock`."""
         if (running := self._running) is None:
             return
         entries: list[_Entry] = [running, *self._waiting.copy()]
         promises = chain.from_iterable(x.promises if isinstance(x, _Held) else (x.pending,) for x in entries)
-        if any(each is operation for each in promises):
+        if operation is None or any(each is operation for each in promises):
             running.break_deadlock(awaits_caller)
 
     def end_backoff(self) -> None:
