@@ -146,7 +146,7 @@ def test_a_commit_conflicts_exactly_if_a_read_has_changed(store, read, other, co
     tx.sql(read)
     store.sql(other)
     tx.sql("INSERT INTO log VALUES (1)" if writes else "SELECT * FROM log")
-    if conflicts:
+    if conflicts and writes:  # A reader has a snapshot.
         with pytest.raises(errors.ConflictError):
             tx.commit()
     else:
