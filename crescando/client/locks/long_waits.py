@@ -42,7 +42,8 @@ def log_long_waits(state: LockState, listing: Listing, now_s: float) -> None:
 
 def _log(state: LockState, listing: Listing, waits: Sequence[Wait]) -> Steps[None]:
     activities, threads = list(map(activity_of, waits)), _threads_of_holders(state, listing, waits)
-    parties, names = (yield from listing.fetch_steps()), dict[int, str]()
+    parties = yield from listing.fetch_steps()
+    names: Mapping[int, str] | None = None  # They are unknown during an outage.
     with suppress(CrescandoError):
         catalog = yield from result_steps(state.backend.refresh_catalog())
         names = {each.shared_id: name for name, each in catalog.items()}
@@ -86,12 +87,15 @@ def _quoted(statement: str) -> str:
     return f" [{' '.join(statement[:STATEMENT_LENGTH_MAX].split())}]" if statement else ""
 
 
-def _awaited(wait: Wait, names: Mapping[int, str]) -> str:
+def _awaited(wait: Wait, names: Mapping[int, str] | None) -> str:
     if isinstance(wait, LoggedWait):
         table = wait.context.table
         return "an advisory lock" if table is None else f"a large write or DDL on table {table.name!r}"
     table_id = wait.table if isinstance(wait, TableWait) else wait.name[0]
-    table = f"table {names[table_id]!r}" if table_id in names else "an uncommitted table"
+    if names is None:
+        table = "a table"
+    else:
+        table = f"table {names[table_id]!r}" if table_id in names else "an uncommitted table"
     if isinstance(wait, TableWait):
         return f"a lock on {table}"
     if table_id == ADVISORY:
