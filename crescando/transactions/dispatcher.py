@@ -22,6 +22,7 @@ from crescando.client.execution.dispatcher import READER, Catalog, Dispatcher, R
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.locks import DdlWaits, ddl_waits
 from crescando.client.execution.subsessions import refuse_change
+from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
@@ -793,6 +794,11 @@ class TransactionDispatcher(Dispatcher):
     def abort(self, error: ConflictError) -> None:
         """End an attempt, so that its retry begins another."""
         self._work.abort(error)
+
+    @property
+    def turn(self) -> Turn:
+        """The turns of whatever it is retrying."""
+        return self._sender.turn
 
     @property
     def used_tables(self) -> list[str]:

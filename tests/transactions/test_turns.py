@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from itertools import count
 from unittest.mock import patch
 
@@ -154,6 +154,24 @@ def test_a_join_completes_beside_repeated_large_updates_of_its_source(pair, lock
         )
         assert rival.n_overtaken <= 4
     assert first.sql("SELECT parent FROM child").rows() == [(2,)]
+
+
+@pytest.mark.parametrize("is_in_block", [False, True])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE child c SET parent = p.id + 1 FROM parent p WHERE p.id = c.id",
+        "UPDATE parent p SET n = -c.id FROM child c WHERE p.id = c.id",
+    ],
+)
+def test_a_joined_write_has_a_turn_at_all_its_tables(pair, statement, is_in_block):
+    first, second = pair
+    second.locking.is_default = True
+    update_all(first)
+    with Rival(first, lambda: update_all(first)) as rival, rival.before(JoinedWrite, "_select", bool):
+        with second.begin(locks=True) if is_in_block else nullcontext(second) as target:
+            assert target.sql(statement).affected == 1
+        assert rival.n_overtaken < ROUNDS_MAX / 2
 
 
 @pytest.mark.parametrize("statement", ["INSERT INTO child VALUES (2, 9)", "DELETE FROM parent WHERE id = 2"])

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.execution.sql_types import Fetches
+from crescando.client.execution.turns import Turn
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
@@ -157,6 +158,13 @@ class StatementRun:
         self.dispatcher.check_usable()
         catalog: Catalog = self.wait(self.dispatcher.backend.refresh_catalog())
         return catalog
+
+    def turn(self) -> Turn:
+        """Return the turns for a repetition of the statement, which are those of its transaction."""
+        dispatcher = self.dispatcher
+        return (
+            cast("TransactionDispatcher", dispatcher).turn if dispatcher.is_transaction else Turn(dispatcher)
+        )
 
     def initial_catalog(self) -> Catalog:
         """Like `catalog`, but as of any time since the statement began, when translated DDL fetches it."""

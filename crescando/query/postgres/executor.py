@@ -248,13 +248,14 @@ class PostgresExecutor:
             command_of(text)
             sets = Parameters.of_sets(text := requoted(text), list(params_list))
             use = self._lock_use
-            return for_caller(
+            n_affected: int = for_caller(
                 None if use is None else partial(use.awaits_thread, get_ident()),
                 self._clock(text).run,
                 self._executor.in_transaction,
                 timeout_s,
                 lambda run: self._translating(run, text, partial(self._write_many, run, text, sets)),
             )
+            return n_affected
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
@@ -427,22 +428,35 @@ class PostgresExecutor:
 
     def _translating(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
         """Apply `action` to the catalog, and again if it failed without effect on an outdated one."""
-        attempts = count()
-        while True:
-            catalog = run.dispatcher.catalog()
-            try:
-                return action(catalog)
-            except UnbatchableError:
-                raise
-            except StatementError as error:
-                with confirming(error):
-                    run.catalog()
-                is_outdated = not error._is_confirmed and run.dispatcher.catalog() != catalog
-                if is_outdated and next(attempts) < RESENDS_MAX:
-                    continue
-                if isinstance(error, PredicateError | PostgresError):
-                    raise self._classified(error, text) from None
-                raise
+        catalog = run.dispatcher.catalog()
+        try:
+            return action(catalog)
+        except StatementError as error:
+            self._raise_unless_outdated(run, text, error, catalog, is_last=False)
+        attempts = count(1)
+        with run.turn() as turn:
+            while True:
+                catalog = run.dispatcher.catalog()
+                try:
+                    return action(catalog)
+                except StatementError as error:
+                    is_last = next(attempts) == RESENDS_MAX
+                    self._raise_unless_outdated(run, text, error, catalog, is_last=is_last)
+                turn.take(run.planned_for or ())
+
+    def _raise_unless_outdated(
+        self, run: StatementRun, text: str, error: StatementError, catalog: Catalog, *, is_last: bool
+    ) -> None:
+        """Raise the error of an attempt, unless the next one may succeed with a newer catalog."""
+        if isinstance(error, UnbatchableError):
+            raise error
+        with confirming(error):
+            run.catalog()
+        if not (is_last or error._is_confirmed) and run.dispatcher.catalog() != catalog:
+            return
+        if isinstance(error, PredicateError | PostgresError):
+            raise self._classified(error, text) from None
+        raise error
 
     def _classified(self, error: PostgresError | PredicateError, text: str) -> PostgresError:
         catalog = self._executor.catalog() if error.sqlstate == "42P01" else {}

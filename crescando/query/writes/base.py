@@ -296,6 +296,7 @@ class WritePlan(RequestPlan):
                 # After mere locks, it is repeated here, where it keeps its turn.
                 if is_outdated := bool(run.planned_for) and home.catalog() != before:
                     follow_versions(run, home.catalog())
+                    dispatcher.turn.take(run.planned_for or ())  # It may not have reached all of them.
                     dispatcher.abort(ConflictError(str(error)))
                 raise
             finally:
