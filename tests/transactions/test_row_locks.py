@@ -260,6 +260,7 @@ def test_without_forks_a_large_write_and_a_truncation_are_validated_as_statement
             tx.commit()
 
 
+@pytest.mark.real_thresholds  # The insert would wait for a staged delete.
 def test_a_cascade_conflicts_with_a_reference_from_another_client(store):
     tx = store.begin(locks=True)
     tx.sql("DELETE FROM accounts WHERE id = 1")

@@ -146,6 +146,7 @@ def test_pipelined_operations_keep_their_order(store):
     assert store._dispatcher.backend is store._dispatcher.unordered.backend
 
 
+@pytest.mark.real_thresholds  # The second write would wait for a staged first one.
 @pytest.mark.parametrize(
     ("first", "second"),
     [
