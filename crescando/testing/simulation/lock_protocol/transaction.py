@@ -277,9 +277,16 @@ class Transaction:
         """Release all locks."""
         for table in TABLES:
             while self.model.table_owners.get(table) is self.actor:
-                yield self.client.submit(self.actor, partial(self.cluster.set_table_lock, table, None))
+                yield self.client.submit(self.actor, partial(self._log_table_unlock, table))
         for each in (self.locker, *self._neighbours):
             each.close()
+
+    def _log_table_unlock(self, table: int) -> None:
+        """The fork ends here, so the next large write need not wait until the client has heard of that."""
+        self.cluster.set_table_lock(table, None)
+        for each in [x for x in self.actor.claims if x.table == table and x.row is not None]:
+            if name_of(each) not in self.locker.held:
+                del self.actor.claims[each]
 
 
 @dataclass(slots=True)
