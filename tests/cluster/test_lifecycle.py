@@ -98,10 +98,8 @@ def test_a_join_never_combines_outdated_own_rows_with_newer_ones(shared, store, 
 
 
 def test_two_versions_of_a_row_conflict_even_after_it_has_changed_back(shared, store):
-    with store.begin() as writer:  # The next transaction with this first query then takes no snapshot.
-        writer.sql("SELECT * FROM a WHERE id = ?", (0,))
-        writer.sql("UPDATE a SET n = n WHERE id = 0")
     tx = store.begin()
+    tx._dispatcher._begin_queries = lambda: None  # Like an attempt of `run_transaction`, it has no snapshot.
     for key in range(20):
         tx.sql("SELECT * FROM a WHERE id = ?", (key,))
     shared.sql("UPDATE a SET n = 7")
