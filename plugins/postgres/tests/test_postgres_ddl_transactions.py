@@ -171,9 +171,9 @@ def test_ddl_waits_for_writers_and_for_the_creator_of_its_name(world):
     ]
 
 
-def test_a_copy_loses_no_update_of_another_server(world):
+def test_a_copy_loses_no_update_of_a_writer_without_locks(world):
     world.first.execute("BEGIN; UPDATE t SET n = n + 1 WHERE n = 1")
-    world.remote.execute("UPDATE t SET n = 10")
+    world.store.session("without locks").sql("UPDATE t SET n = 10")
     assert outcome(world.first, "ALTER TABLE t ADD m int; COMMIT") == "40001"
 
 
