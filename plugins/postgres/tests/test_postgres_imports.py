@@ -19,7 +19,7 @@ SERVICES = (
     "nodes.server.systemd query.usage runtime.interpreter transactions.locks.load_locks "
     "client.locks.listing client.locks.table locking.messages locking.queues types "
     "client.execution.copied_rows client.execution.sql_types warming common.logs "
-    "certificates cluster.served client.locks.questions common.text"
+    "certificates cluster.served client.locks.questions common.text client.futures.waiting"
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
