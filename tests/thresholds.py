@@ -49,6 +49,8 @@ LOWERED = {
     "query.execute.transfer": {"SMALL_ROWS": 0},
     "query.execute.joins.tree": {"_ARMS_MAX": 3},
     "query.execute.query_handle": {"INLINE_ROWS_MAX": 4},
+    "query.locks.cursor": {"KEYS_MAX": 8, "SPARE_ROWS": 16},
+    "query.locks.skipping": {"KEYS_MAX": 8, "FEW_ROWS": 2},
     "query.rewrite.flattening": {"_NODES_MAX": 32},
     "transactions.write_paths": {"OWN_ROWS": 4, "LOOKUP_ROWS": 8},
     "query.writes.quantified": {"_BRANCHES_MAX": 2},
