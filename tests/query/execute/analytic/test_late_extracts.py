@@ -19,7 +19,7 @@ def test_an_unanswered_extract_is_a_timeout_only_at_the_deadline(monkeypatch, de
 
     monkeypatch.setattr(waiting, "time", clock := SimpleNamespace(monotonic=time.monotonic))
     monkeypatch.setattr(query, "ExtractFetch", unanswered)
-    with crescando.open() as store:
+    with crescando.open(timeout_s=600) as store:
         store.sql("CREATE TABLE t (k INTEGER PRIMARY KEY)")
         with pytest.raises(error):
             store.sql("SELECT rank() OVER (ORDER BY k) FROM t")
