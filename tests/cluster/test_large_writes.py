@@ -20,6 +20,7 @@ from crescando.engine.scan.branches.survey import Survey
 from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.storage.locator import Locator
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
+from crescando.locking.queues import NEW_OBJECTS
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.statements import being_prepared
 from crescando.roles.limits import StorageLimits
@@ -59,9 +60,12 @@ def eventually(condition):
 def waits_for_lock(store, pending, is_retrying=lambda: False):
     """Return True once the store lists a session as waiting, or False if the statement finishes instead."""
     listing = LockTable.of(store._dispatcher).listing
-    eventually(
-        lambda: pending.done() or is_retrying() or any(each.waiting for each in listing.fetch().values())
-    )
+
+    def is_waiting():
+        # A retry requests its turn under `NEW_OBJECTS`, and does not wait for the reply.
+        return any(each.waiting and each.waiting.table != NEW_OBJECTS for each in listing.fetch().values())
+
+    eventually(lambda: pending.done() or is_retrying() or is_waiting())
     return not pending.done()
 
 
