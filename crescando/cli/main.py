@@ -19,6 +19,7 @@ from crescando.cli import (
     backups,
     certs,
     clusters,
+    convert,
     dashboard,
     elastic,
     files,
@@ -128,6 +129,7 @@ def _parser() -> argparse.ArgumentParser:
     elastic.register(commands)
     growth.register(commands)
     backups.register(commands)
+    convert.register(commands)
     plugins.register(commands)
     return parser
 

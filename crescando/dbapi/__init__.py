@@ -1,8 +1,9 @@
 """A PEP 249 driver and a SQLAlchemy dialect.
 
 The entry point is `connect`, in ``connection``. ``stores`` shares stores between connections. Only SQLAlchemy
-loads ``dialect``, with its ``compiler``, ``legacy_columns``, ``ddl``, ``column_types``, ``catalog``,
-``reflection`` and ``sequences``. ``migrations`` supports Alembic.
+loads ``dialect`` and ``async_dialect``, with their ``compiler``, ``ddl``, ``column_types``, ``reflection``
+and ``migrations``. ``legacy_columns`` finds the columns that do not fit their models; ``conversion`` and
+``enforcement`` are the command that converts them.
 """
 
 from crescando.dbapi.connection import Connection, Cursor, connect

@@ -7,16 +7,18 @@ import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, cast
+from uuid import UUID
 
 from msgspec.structs import replace
 from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
-from sqlalchemy.dialects.postgresql.base import PGTypeCompiler
+from sqlalchemy.dialects.postgresql.base import PGDialect, PGTypeCompiler
+from sqlalchemy.dialects.postgresql.types import PGUuid
 
+from crescando.catalog.user_types import EnumType
 from crescando.common.dates import dt
-from crescando.datatypes.array_literals import join_array
-from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.postgres import oids
 from crescando.sql.type_names import type_name
 
 
@@ -37,7 +39,7 @@ class NativeTime(types.Time):
 
 
 class TypeCompiler(PGTypeCompiler):
-    """Adds the store's own types, and spells each type one way, since Alembic compares the spellings."""
+    """Adds the store's own types, and the spellings and unnamed enums that PostgreSQL lacks."""
 
     def visit_TINYINT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
         return "TINYINT"
@@ -45,12 +47,8 @@ class TypeCompiler(PGTypeCompiler):
     def visit_VARDECIMAL(self, type_: Any, **kw: Any) -> str:  # noqa: N802
         return "NUMERIC"
 
-    def visit_FLOAT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
-        return "REAL" if (type_.precision or 53) <= 24 else "DOUBLE PRECISION"
-
-    def visit_uuid(self, type_: Any, **kw: Any) -> str:
-        # A new foreign key must be able to refer to the ``Uuid`` key of an existing table.
-        return "CHAR(32)"
+    def visit_enum(self, type_: Any, **kw: Any) -> str:
+        return str(super().visit_enum(type_, **kw) if type_.name else self.visit_VARCHAR(type_, **kw))
 
     def visit_ARRAY(self, type_: Any, **kw: Any) -> str:  # noqa: N802
         if (type_.dimensions or 1) > 1:
@@ -65,16 +63,17 @@ def _unless_null(convert: Callable[[Any], Any]) -> Any:
     return lambda value: None if value is None else convert(value)
 
 
-class _Time(types.Time):
-    def bind_processor(self, dialect: Any) -> Any:
-        # A string also suits the text columns of releases up to 0.8.0, where a fixed width keeps the order.
-        return _unless_null(lambda value: dt.time.isoformat(value, "microseconds"))
-
-    def literal_processor(self, dialect: Any) -> Any:
-        return lambda value: f"'{self.bind_processor(dialect)(value)}'"
-
+class _Uuid(PGUuid[Any]):
     def result_processor(self, dialect: Any, coltype: object) -> Any:
-        return lambda value: dt.time.fromisoformat(value) if isinstance(value, str) else value
+        return _unless_null(UUID) if self.as_uuid else None
+
+
+class _Enum(postgresql.ENUM):
+    @classmethod
+    def adapt_emulated_to_native(cls, impl: Any, **kw: Any) -> Any:
+        if impl.name:
+            return super().adapt_emulated_to_native(impl, **kw)
+        return impl.adapt_to_emulated(types.Enum, native_enum=False)
 
 
 class _Date(types.Date):
@@ -93,42 +92,29 @@ class _Numeric(types.Numeric[Any]):
         return _unless_null((lambda value: Decimal(str(value))) if self.asdecimal else float)
 
 
-class _Interval(postgresql.INTERVAL):
-    @classmethod
-    def adapt_emulated_to_native(cls, interval: Any, **kw: Any) -> Any:  # type: ignore[override]
-        return cls(precision=interval.second_precision)
-
-    # With ``native=False``, SQLAlchemy would compare the column's timestamps with intervals.
-    adapt_native_to_emulated = adapt_emulated_to_native  # type: ignore[assignment]
-
-    def literal_processor(self, dialect: Any) -> Any:
-        return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
-
-    def result_processor(self, dialect: Any, coltype: object) -> Any:
-        # SQL strings and arrays return the timestamps of `legacy_columns` unconverted.
-        return lambda value: value - types.Interval.epoch if isinstance(value, dt.datetime) else value
-
-
-class _JsonPath(types.JSON.JSONPathType):
-    def bind_processor(self, dialect: Any) -> Any:
-        return lambda path: list(map(str, path))
-
-    def literal_processor(self, dialect: Any) -> Any:
-        render = types.String().literal_processor(dialect)
-        return lambda path: render(join_array(list(map(str, path))))
+class _Float(types.Float[Any]):
+    result_processor = _Numeric.result_processor
 
 
 IMPLEMENTATIONS: dict[Any, Any] = {
+    **PGDialect.colspecs,
     types.Date: _Date,
-    types.Time: _Time,
-    postgresql.INTERVAL: _Interval,
-    types.Interval: _Interval,
-    types.JSON.JSONPathType: _JsonPath,
-    types.ARRAY: postgresql.ARRAY,
+    types.Enum: _Enum,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,
-    types.Float: types.Float,  # A subclass of Numeric before SQLAlchemy 2.1.
+    types.Float: _Float,
+    types.Uuid: _Uuid,
 }
+
+
+def decoder(oid: int, parse_json: Callable[[str], Any]) -> Callable[[Any], Any] | None:
+    """Return what converts a result whose type SQLAlchemy does not know, as PostgreSQL's drivers do."""
+    if oid in oids.ELEMENTS:
+        element = decoder(oids.ELEMENTS[oid], parse_json)
+        return element and _unless_null(lambda values: list(map(element, values)))
+    convert = {oids.JSON: parse_json, oids.JSONB: parse_json, oids.UUID: UUID}.get(oid)
+    return convert and _unless_null(convert)
+
 
 _STRINGS: dict[str, type[types.String]] = {
     "varchar": types.VARCHAR,
@@ -140,25 +126,30 @@ _STRINGS: dict[str, type[types.String]] = {
 
 _NORMALISED: dict[str, type[types.TypeEngine[Any]]] = {
     "uuid": types.UUID,
-    "json": types.JSON,
+    "json": postgresql.JSON,
     "jsonb": postgresql.JSONB,
 }
 """A column of these types that is not normalised can hold any string, and is reflected as ``TEXT``."""
 
-OWN_TYPES = {"TINYINT": TINYINT, "VARDECIMAL": VARDECIMAL}
-"""The types that SQLAlchemy lacks, by their name in SQL."""
+_OTHERS = {
+    "TINYINT": TINYINT,
+    "VARDECIMAL": types.NUMERIC,
+    "DOUBLE": types.DOUBLE_PRECISION,
+    "BLOB": postgresql.BYTEA,
+}
+"""The types whose names in the store's grammar are not PostgreSQL's."""
 
 
-def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
+def reflected(column: ColumnDef, enum_type: Callable[[EnumType], types.Enum]) -> types.TypeEngine[Any]:
     """Return the SQLAlchemy type of a column."""
     kind = column.type
     if element := kind.descriptor.element:
         declared = column.declared.removesuffix("[]")
         if declared.startswith("numeric("):
             return postgresql.ARRAY(types.NUMERIC(*map(int, re.findall(r"\d+", declared))))  # type: ignore[call-overload]
-        return postgresql.ARRAY(reflected(replace(column, type=element, declared=declared)))
+        return postgresql.ARRAY(reflected(replace(column, type=element, declared=declared), enum_type))
     if column.enum:
-        return types.Enum(*column.enum.labels, name=column.enum.name)
+        return enum_type(column.enum)
     if column.is_normalised and column.declared in _NORMALISED:
         return _NORMALISED[column.declared]()
     if kind is DataType.STRING:
@@ -167,9 +158,7 @@ def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
     if kind.precision:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:
-        return types.TIMESTAMP(timezone=kind is DataType.TIMESTAMP)
+        return postgresql.TIMESTAMP(timezone=kind is DataType.TIMESTAMP)
     name = type_name(kind)
-    found: Any = (
-        OWN_TYPES.get(name) or getattr(types, name, None) or getattr(postgresql, name, types.NullType)
-    )
+    found: Any = _OTHERS.get(name) or getattr(postgresql, name, types.NullType)
     return cast(types.TypeEngine[Any], found())

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import threading
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import cache, partial
 from itertools import chain, islice, pairwise
 from typing import Any, NamedTuple, Self, cast
 
@@ -13,20 +15,22 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
+from crescando.common.signals import ends_work, refuse_reentry
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.engine import paging
 from crescando.expressions.binder.template import Params
 from crescando.query.executor import UnbatchableError
-from crescando.query.postgres.executor import PostgresExecutor, command_of
+from crescando.query.postgres.executor import command_of
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
 from crescando.transactions.mode import DEFAULT_MODE, Mode
+
+_COMMIT = Control("commit")
 
 
 def connect(
@@ -55,19 +59,9 @@ def connect(
     **options
         Arguments of `crescando.open`, or of `crescando.connect` for a URL.
     """
-    with translated():
-        refuse_reentry()
-        checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
-        if atomic_statements is not None:
-            checked_atomic(atomic_statements)
-        if not isinstance(database, Session):
-            shared = stores.find(database, options)
-            return Connection(shared.acquire(options), shared, autocommit, timeout_s, atomic_statements)
-    if options:
-        raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
-    if database.is_closed:
-        raise InterfaceError("the store is closed; open a new one")
-    return Connection(database, None, autocommit, timeout_s, atomic_statements)
+    return Connection._open(
+        database, autocommit=autocommit, timeout_s=timeout_s, atomic_statements=atomic_statements, **options
+    )
 
 
 class Connection:
@@ -104,16 +98,41 @@ class Connection:
     ) -> None:
         self.store = store
         self.timeout_s = timeout_s
-        self._session = _own_session(store, atomic_statements)
+        self._session = _own_session(store, timeout_s, atomic_statements)
+        self._executor, self._core = self._session._executors.sql(), self._session._executors.require_core()
         self._shared = shared
         self._autocommit = bool(autocommit)
-        self._transaction: Any = None
         self._mode = DEFAULT_MODE
         self._level: str | None = None
         self._is_closed = False
         self._pid = os.getpid()
         self._finalizer = weakref.finalize(self, _release_later, self._session, shared)
         self._finalizer.atexit = False
+
+    @classmethod
+    def _open(
+        cls,
+        database: str | os.PathLike[str] | Session,
+        *,
+        autocommit: bool = False,
+        timeout_s: float | None = None,
+        atomic_statements: bool | None = None,
+        **options: Any,
+    ) -> Self:
+        """See `connect`."""
+        with translated():
+            refuse_reentry()
+            checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+            if atomic_statements is not None:
+                checked_atomic(atomic_statements)
+            if not isinstance(database, Session):
+                shared = stores.find(database, options)
+                return cls(shared.acquire(options), shared, autocommit, timeout_s, atomic_statements)
+        if options:
+            raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
+        if database.is_closed:
+            raise InterfaceError("the store is closed; open a new one")
+        return cls(database, None, autocommit, timeout_s, atomic_statements)
 
     @property
     def closed(self) -> bool:
@@ -123,7 +142,7 @@ class Connection:
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
-        return self._transaction is not None
+        return self._core.transaction is not None and not self.closed
 
     @property
     def autocommit(self) -> bool:
@@ -138,7 +157,7 @@ class Connection:
 
     @property
     def isolation_level(self) -> str | None:
-        """The level of later transactions, such as ``"READ COMMITTED"``; None for the store's default."""
+        """The level of later transactions, such as ``"SERIALIZABLE"``; None means ``READ COMMITTED``."""
         return self._level
 
     @isolation_level.setter
@@ -179,26 +198,18 @@ class Connection:
     def commit(self) -> None:
         """Commit the open transaction, if any. It ends even if this raises, as with `ConflictError`."""
         self._check()
-        with translated():
-            refuse_reentry()  # The interrupted code must keep its transaction.
-            refuse_blocking()
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None:
-            try:
-                with translated():
-                    transaction.commit()
-            except BaseException:
-                transaction.rollback()  # An interrupt may have come before the commit.
-                raise
+        if self.in_transaction:
+            with translated():
+                refuse_reentry()  # The interrupted code must keep its transaction.
+                self._control(_COMMIT)
 
     def rollback(self) -> None:
         """Discard the open transaction, if any."""
         if self._is_closed:
             self._check()
-        if self._transaction is not None and not self.closed:
+        if self.in_transaction:
             with translated():
-                self._transaction.rollback()
-        self._transaction = None  # Last, so that an interrupted call can be repeated.
+                self._core.roll_back()
 
     @ends_work
     def close(self) -> None:
@@ -231,69 +242,85 @@ class Connection:
                 f"the {'connection' if self._is_closed else 'store'} is closed; open a new one"
             )
 
-    def _run(self, sql: str, parameters: Params) -> Any:
-        # The connection holds the transaction, so its control statements must not reach the session.
-        if (control := _control(sql)) is None:
-            return self._execute(sql, parameters)
-        if control.verb == "commit":
+    def _run(self, sql: str, parameters: Params, *, may_stream: bool) -> Any:
+        if (control := _control_of(sql)) is None:
+            self._begin_implicitly()
+        elif control.verb == "commit":
             return self.commit()
-        if control.verb == "rollback":
+        elif control.verb == "rollback":
             return self.rollback()
-        if control.verb != "begin":
-            if self._target() is self._session:
+        elif control.verb == "begin":
+            if self.in_transaction:
+                raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
+            return self._control(_begin_with(self._mode.changed(control.level, control.is_read_only)))
+        else:
+            self._begin_implicitly()
+            if not self.in_transaction:
                 raise ProgrammingError(f"{control.verb.upper()} needs a transaction; run BEGIN first")
-            return self._execute(sql, parameters)
-        if self.in_transaction:
-            raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
-        self._begin(self._mode.changed(control.level, control.is_read_only))
-        return None
-
-    def _begin(self, mode: Mode) -> None:
-        self._transaction = self._session.begin(
-            timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
-        )
-
-    def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
-        executor = executor_of(target or self._target())
-        return executor.run(sql, parameters, self.timeout_s, may_stream=True)
+        return self._execute(sql, parameters, may_stream=may_stream)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        if _control(sql):
+        if _control_of(sql):
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
-        target = self._target()
+        self._begin_implicitly()
         try:
-            return int(executor_of(target).run_many(sql, sets, self.timeout_s))
+            return self._blocking(partial(self._executor.run_many, sql, sets, None))
         except UnbatchableError:
             if not _is_write(sql):
                 raise
+        with nullcontext() if self.in_transaction else self._own_transaction():
+            return [self._execute(sql, each, may_stream=False) for each in sets]
 
-        def run_each(transaction: Any) -> list[Any]:
-            return [self._execute(sql, each, transaction) for each in sets]
+    @contextmanager
+    def _own_transaction(self) -> Iterator[None]:
+        try:
+            self._control(_begin_with(DEFAULT_MODE))
+            yield
+            self.commit()
+        finally:
+            self.rollback()
 
-        if self.in_transaction:
-            return run_each(target)
-        return self._session.run_transaction(run_each, timeout_s=self.timeout_s)
+    def _begin_implicitly(self) -> None:
+        if not (self._autocommit or self.in_transaction):
+            self._control(_begin_with(self._mode))
 
-    def _target(self) -> Any:
-        """Return the transaction for the next statement, or the session if it commits by itself."""
-        if self._transaction is None and not self._autocommit:
-            self._begin(self._mode)
-        return self._scope
+    # All waits go through these methods, which the connection for asyncio overrides.
 
-    @property
-    def _scope(self) -> Any:
-        """The open transaction, or else the session."""
-        return self._session if self._transaction is None else self._transaction
+    def _execute(self, sql: str, parameters: Params, *, may_stream: bool) -> Any:
+        refuse_reentry()
+        return self._executor.run(sql, parameters, None, may_stream=may_stream)
+
+    def _control(self, control: Control) -> None:
+        refuse_reentry()
+        self._core.run_control(control, (), None)
+
+    def _wait(self, handle: Any) -> Any:
+        return handle.result()
+
+    @staticmethod
+    def _blocking[T](work: Callable[[], T]) -> T:
+        refuse_reentry()
+        return work()
 
 
-def _own_session(store: Session, atomic_statements: bool | None) -> Session:
-    """Open a session with the store's settings, so that SET and temporary tables affect one connection."""
-    parent = store._dispatcher
-    is_atomic = store.atomic_statements if atomic_statements is None else atomic_statements
-    session = store.subsession(atomic_statements=is_atomic, execution=parent.execution)
-    session._dispatcher.locking, session.reuse = parent.locking, store.reuse
+def _own_session(store: Session, timeout_s: float | None, atomic_statements: bool | None) -> Session:
+    """Open a session as the server does for a client, so that its transaction and settings are its own."""
+    session = store.subsession(
+        timeout_s=timeout_s,
+        atomic_statements=store.atomic_statements if atomic_statements is None else atomic_statements,
+        sequential=True,
+        execution=store._dispatcher.execution,
+    )
+    session.locking.is_default, session.locking.timeout_s = True, store.locking.timeout_s
+    session.reuse = store.reuse
     return session
+
+
+@cache
+def _begin_with(mode: Mode) -> Control:
+    access = "READ ONLY" if mode.is_read_only else "READ WRITE"
+    return cast("Control", command_of(f"BEGIN ISOLATION LEVEL {mode.level or 'READ COMMITTED'} {access}"))
 
 
 def _release(session: Session, shared: stores.SharedStore | None) -> None:
@@ -311,12 +338,7 @@ def _release_later(session: Session, shared: stores.SharedStore | None) -> None:
     ).start()
 
 
-def executor_of(scope: Any) -> PostgresExecutor:
-    """Return the executor of a session or a transaction."""
-    return cast("PostgresExecutor", scope._executors.sql())
-
-
-def _control(sql: str) -> Control | None:
+def _control_of(sql: str) -> Control | None:
     """Return a parsed statement if it controls a transaction."""
     command = command_of(sql)
     return command if isinstance(command, Control) else None
@@ -360,6 +382,7 @@ class Cursor:
     """
 
     lastrowid = None
+    _may_stream = True
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -389,12 +412,12 @@ class Cursor:
         """Execute one statement, with a sequence for ``?`` and ``$1`` or a mapping for ``:name``."""
         self._start(operation)
         with translated():
-            result = self.connection._run(operation, parameters)
+            result = self.connection._run(operation, parameters, may_stream=self._may_stream)
             if isinstance(result, AnswerStream) and result._secure is not None:
-                result._secure()
+                self.connection._blocking(result._secure)
         if isinstance(result, AnswerStream):
-            self._stream = StreamedRows(result)
-            self.description = tuple(map(_described, result.names, result.types))
+            self._stream = StreamedRows(result, self.connection._blocking)
+            self._describe(result)
             self._rows = chain.from_iterable(self._stream)
         elif result is not None:
             self._collect([result])
@@ -467,6 +490,7 @@ class Cursor:
 
     def _clear(self) -> None:
         self.description = None
+        self._oids: tuple[int, ...] = ()
         self._rowcount = -1
         self._rows = iter(())
         if self._stream is not None:
@@ -490,8 +514,11 @@ class Cursor:
                 if result.returned is not None:
                     answers.append(result.returned)
         if answers:
-            self.description = tuple(map(_described, answers[0].names, answers[0].types))
+            self._describe(answers[0])
             self._rows = chain.from_iterable(map(Answer.__iter__, answers))
+
+    def _describe(self, result: Answer | AnswerStream) -> None:
+        self.description, self._oids = tuple(map(_described, result.names, result.types)), result._oids
 
     def _result(self) -> Iterator[tuple[Any, ...]]:
         self._check()

@@ -6,21 +6,22 @@ from __future__ import annotations
 import warnings
 from typing import Any
 
-from sqlalchemy import Identity, text
-from sqlalchemy.sql import compiler
+from sqlalchemy import text
+from sqlalchemy.dialects.postgresql.base import PGDDLCompiler
 
 from crescando.dbapi import errors
 from crescando.errors import RefusedError
 
 
-class SchemaCompiler(compiler.DDLCompiler):
+class SchemaCompiler(PGDDLCompiler):
     """Compiles and executes DDL.
 
-    Without ``constraints=enforce``, indexes and unenforced constraints are *optional*: they do not affect any
+    With ``constraints=record``, indexes and unenforced constraints are *optional*: they do not affect any
     result, so one that the store cannot record is skipped with a warning.
     """
 
     dialect: Any
+    sql_compiler: Any
     _is_optional = False
     _required_part = ""
     """A CREATE TABLE without its optional constraints."""
@@ -47,7 +48,7 @@ class SchemaCompiler(compiler.DDLCompiler):
         schemas = self.schema_translate_map
         return self.preparer._render_schema_translates(sql, schemas) if schemas else sql
 
-    # Tables and columns.
+    # Tables.
     def visit_create_table(self, create: Any, **kw: Any) -> Any:
         if not self.dialect.enforces_constraints:
             self._omitted = []
@@ -57,25 +58,10 @@ class SchemaCompiler(compiler.DDLCompiler):
             self._omitted = None
         return super().visit_create_table(create, **kw)
 
-    def get_column_specification(self, column: Any, **kw: Any) -> str:
-        kind = self.dialect.type_compiler_instance.process(column.type, type_expression=column)
-        parts = [self.preparer.format_column(column), kind]
-        if (default := self.get_column_default_string(column)) is not None:
-            parts.append(f"DEFAULT {default}")
-        elif (generator := column.computed or column.identity) is not None:
-            parts.append(self.process(generator))
-        elif is_generated_key(column) and kind.endswith(("INT", "INTEGER")):
-            parts.append(self.process(Identity()))
-        return " ".join(parts if column.nullable else (*parts, "NOT NULL"))
-
-    def get_identity_options(self, identity_options: Any) -> str:
-        # Like the bounds and the cache size, ``cycle`` has no effect: generated values never repeat.
-        return (
-            super().get_identity_options(identity_options).removesuffix("CYCLE").removesuffix("NO ").strip()
-        )
-
     # Constraints.
     def visit_foreign_key_constraint(self, constraint: Any, **kw: Any) -> Any:
+        for each in constraint.elements:
+            self.sql_compiler.note_column(each.column, each.parent.type)
         return self._constraint(constraint, super().visit_foreign_key_constraint(constraint, **kw))
 
     def visit_unique_constraint(self, constraint: Any, **kw: Any) -> Any:
@@ -103,15 +89,11 @@ class SchemaCompiler(compiler.DDLCompiler):
         sql = super().visit_create_index(create, *args, **kw)
         if not (index := create.element).unique:
             return sql
-        sql = self._with_enforcement(index, sql + _treatment_of_nulls(index))
-        conditions = (index.dialect_kwargs.get(each) for each in ("postgresql_where", "sqlite_where"))
-        if (condition := next((each for each in conditions if each is not None), None)) is None:
-            return sql
-        condition = text(condition) if isinstance(condition, str) else condition
-        return f"{sql} WHERE {self.sql_compiler.process(condition, include_table=False, literal_binds=True)}"
-
-    def define_unique_constraint_distinct(self, constraint: Any, **kw: Any) -> str:
-        return _treatment_of_nulls(constraint)
+        condition = index.dialect_kwargs.get("sqlite_where")
+        if condition is not None and index.dialect_kwargs.get("postgresql_where") is None:
+            condition = text(condition) if isinstance(condition, str) else condition
+            sql += f" WHERE {self.sql_compiler.process(condition, include_table=False, literal_binds=True)}"
+        return self._with_enforcement(index, sql)
 
     def visit_drop_index(self, drop: Any, **kw: Any) -> str:
         # An optional index may never have been recorded.
@@ -134,27 +116,13 @@ class SchemaCompiler(compiler.DDLCompiler):
         if self._is_implicitly_unenforced(element):
             table = element.parent.table if getattr(element, "is_column_level", False) else element.table
             warnings.warn(
-                f"table {table.name!r}: {sql} is not enforced; add constraints=enforce to the engine's URL",
+                f"table {table.name!r}: {sql} is not enforced; remove constraints=record from the URL",
                 errors.UnenforcedConstraintWarning,
                 stacklevel=2,
             )
         elif _own_setting(element) is not False:
             return sql
         return f"{sql} NOT ENFORCED"
-
-
-def is_generated_key(column: Any) -> bool:
-    """Return whether a column is its table's autoincrement key, and has no other source of values."""
-    return (
-        column.table is not None
-        and column is column.table.autoincrement_column
-        and (column.default is None or column.default.is_sequence)
-        and not getattr(column.server_default, "has_argument", False)
-    )
-
-
-def _treatment_of_nulls(key: Any) -> str:
-    return " NULLS NOT DISTINCT " if key.dialect_kwargs.get("postgresql_nulls_not_distinct") else ""
 
 
 def _own_setting(element: Any) -> bool | None:

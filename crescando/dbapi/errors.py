@@ -13,7 +13,7 @@ class Warning(UserWarning):
 
 
 class UnenforcedConstraintWarning(Warning):
-    """The SQLAlchemy dialect left a constraint unenforced, because the URL lacks ``constraints=enforce``."""
+    """The SQLAlchemy dialect left a constraint unenforced, because the URL has ``constraints=record``."""
 
 
 class Error(errors.CrescandoError):

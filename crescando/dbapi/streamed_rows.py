@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Self
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Self
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.room import require_room, row_bytes
@@ -12,7 +14,7 @@ from crescando.protocol.result_block import SLICE_ROWS, Row
 
 
 class StreamedRows:
-    """An iterator of lists of rows.
+    """An iterator of lists of rows. It passes each call that waits for the store to `blocking`.
 
     Attributes
     ----------
@@ -22,8 +24,8 @@ class StreamedRows:
         Whether the caller keeps the rows of several pages, so that each further page needs memory of its own.
     """
 
-    def __init__(self, stream: AnswerStream) -> None:
-        self._pages = stream
+    def __init__(self, stream: AnswerStream, blocking: Callable[[Callable[[], Any]], Any]) -> None:
+        self._pages, self._blocking = stream, blocking
         self._page: Answer | None = None
         self._start = self._n_rows = 0
         self._is_counted = False
@@ -37,7 +39,7 @@ class StreamedRows:
         try:
             while self._page is None or self._start >= len(self._page):
                 with translated():
-                    page = next(self._pages, None)
+                    page = self._blocking(partial(next, self._pages, None))
                     if page is not None and self.are_kept and self._n_rows:
                         require_room(row_bytes(page._columns))
                 if page is None:
@@ -60,7 +62,7 @@ class StreamedRows:
     def count(self) -> int:
         """Return the number of all rows, after reading those that remain; -1 after an error."""
         if not (self._is_counted or self.error):
-            rest = self._pages.read_all()
+            rest = self._blocking(self._pages.read_all)
             self._pages, self._n_rows, self._is_counted = (
                 AnswerStream.of(rest),
                 self._n_rows + len(rest),

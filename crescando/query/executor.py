@@ -35,7 +35,7 @@ from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
-from crescando.common.signals import refuse_blocking
+from crescando.common.signals import ends_work, refuse_blocking
 from crescando.common.threads import CANNOT_WAIT, Future, cannot_wait
 from crescando.engine.budget import INLINE
 from crescando.engine.functions import plugins
@@ -342,6 +342,13 @@ class Executor:
         except BaseException:
             self._end_if_left(opened)
             raise
+
+    @ends_work
+    def roll_back(self) -> None:
+        """Discard the open transaction. Unlike ROLLBACK, this waits for no queued statement."""
+        if (transaction := self._transaction) is not None:
+            transaction.rollback()
+            self.dispatcher, self._transaction = self._dispatcher, None
 
     def _end_if_left(self, transaction: TransactionDispatcher | None) -> None:
         """Roll back a transaction whose COMMIT or ROLLBACK has stopped, since no caller can still end it."""

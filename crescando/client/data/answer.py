@@ -69,6 +69,8 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     _page: ResultPage
     warnings: tuple[str, ...] = ()
     _frame_types: FrameTypes = ()
+    _oids: tuple[int, ...] = ()
+    """The SQL types of the columns, if some strings are JSON or UUIDs."""
 
     @staticmethod
     def of(

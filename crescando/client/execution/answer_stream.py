@@ -62,7 +62,7 @@ class AnswerStream:
         self._whole: Answer | None = None
         """The complete result, if the stream only slices it and no page has been read."""
         self._no_rows = Answer.of(first.position, first.names, first._no_rows())
-        self._frame_types = first._frame_types
+        self._frame_types, self._oids = first._frame_types, first._oids
         self._error: Exception | None = None
         self._is_exhausted = False
         self._owner: object = None

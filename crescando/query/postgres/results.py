@@ -25,8 +25,8 @@ def presented(result: Any, translated: Translated) -> Any:
         return result
     if translated.warnings:
         result = replace(result, warnings=(*result.warnings, *translated.warnings))
-    if translated.frame_types:
-        result = replace(result, _frame_types=translated.frame_types)
+    if translated.frame_types or translated.output_oids:
+        result = replace(result, _frame_types=translated.frame_types, _oids=translated.output_oids)
     if not translated.outputs and translated.kind == "query":  # The store has returned a filler column.
         return replace(result, _page=ResultPage((), EmptyRowBlock(len(result)), 0, len(result)))
     if translated.names == result.names and not translated.is_padded:

@@ -24,6 +24,7 @@ from crescando.sql.postgres import frame_types, locales
 from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.oids import ELEMENTS, JSON, JSONB, UUID, built_in
 from crescando.sql.postgres.other_types import resolve_other_types
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
@@ -112,6 +113,8 @@ class Translated:
     """Whether the statement can change the store, as a query does that has a write in WITH."""
     frame_types: tuple[DataType | None, ...] = ()
     """The types of the `outputs` in data frames; see `frame_types.of_outputs`."""
+    output_oids: tuple[int, ...] = ()
+    """The types of the `outputs`, if one of them is JSON, a UUID, or an array of these."""
     is_direct: bool = field(init=False)
     """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
 
@@ -160,6 +163,7 @@ class Translated:
             is_padded=self.is_padded,
             is_write=self.is_write,
             frame_types=self.frame_types,
+            output_oids=self.output_oids,
         )
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
@@ -335,6 +339,7 @@ class Statement:
             is_padded=any(each.padded_width for each in fields),
             is_write=not (is_query or is_explain),
             frame_types=frame_types.of_outputs(shown),
+            output_oids=_output_oids(fields),
         )
         return translated, None if self.kind == "ddl" else template
 
@@ -424,3 +429,10 @@ def _oids(binder: StatementBinder) -> tuple[int, ...]:
             raise PostgresError("42P18", f"could not determine data type of parameter ${index + 1}")
         oids.append(oid or inferred[index].oid or TEXT.oid)
     return tuple(oids)
+
+
+def _output_oids(fields: Sequence[ResultField]) -> tuple[int, ...]:
+    """Return `Translated.output_oids`."""
+    found = tuple(built_in(each.oid) for each in fields)
+    is_needed = any(ELEMENTS.get(each, each) in (JSON, JSONB, UUID) for each in found)
+    return found if is_needed else ()
