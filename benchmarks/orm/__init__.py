@@ -1,0 +1,1 @@
+"""An event-analytics service on SQLAlchemy, run unchanged on each database."""
