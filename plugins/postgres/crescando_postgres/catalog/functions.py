@@ -8,10 +8,10 @@ from functools import partial
 from itertools import product
 from typing import Any
 
-import crescando
 from crescando.catalog.names import DATABASE
 from crescando.catalog.source_refusals import require_unset
 from crescando.engine.functions.hashes import lookup3
+from crescando.sql.postgres.settings import version_string
 from crescando.sql.reader_values import current_schemas
 from crescando_postgres.advisory import AdvisoryLocks, Request
 from crescando_postgres.catalog import builtin
@@ -89,8 +89,7 @@ def _current_schema(session: Session) -> str | None:
 
 @_function("version", "-> text")
 def _version(session: Session) -> str:
-    number = (_current_setting(session, "server_version") or "").split()[0]
-    return f"PostgreSQL {number} (crescando {crescando.__version__})"
+    return version_string((_current_setting(session, "server_version") or "").split()[0])
 
 
 @_function("current_setting", "text bool? -> text")

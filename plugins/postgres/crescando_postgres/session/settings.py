@@ -14,6 +14,14 @@ from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones
+from crescando.sql.postgres.settings import (
+    DURATION,
+    SERVER_VERSION,
+    SERVER_VERSION_NUMBER,
+    UNITS_MS,
+    format_duration,
+    milliseconds,
+)
 from crescando.sql.postgres.source_settings import LOCALES
 from crescando.sql.search_path import DEFAULT_SETTING, SearchPath, split_names
 from crescando_postgres.access.roles import roles_of
@@ -22,8 +30,6 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.freshness import MAX_LAG
 from crescando_postgres.follow.progress.gate import IGNORED
 from crescando_postgres.keepalives import TCP_SETTINGS, TcpSetting
-
-SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 
 CUSTOM_SETTINGS_MAX = 200
 VALUE_LENGTH_MAX = 16_384
@@ -44,8 +50,6 @@ _SET_BY_CLIENT = "set by the client: "
 _Check = Callable[[str], str | None]
 """Returns the canonical form of a value, or None if it is invalid or not supported."""
 
-_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1, "us": 0.001}
-_DURATION = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{0,12})?)\s*(d|h|min|s|ms|us)?\s*")
 _UNITS_KB = {"TB": 1 << 30, "GB": 1 << 20, "MB": 1 << 10, "8kB": 8, "kB": 1, "B": 1 / 1024}
 _QUANTITY = re.compile(r"\s*(-?[0-9]{1,12}(?:\.[0-9]{0,12})?)\s*([A-Za-z]*)\s*")
 _CUSTOM_NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)+")
@@ -58,23 +62,16 @@ def boolean(value: str) -> str | None:
     return "off" if value in ("off", "false", "f", "no", "n", "0") else None
 
 
-def _milliseconds(value: str) -> int | None:
-    found = _DURATION.fullmatch(value)
-    return round(float(found[1]) * _UNITS_MS[found[2] or "ms"]) if found else None
-
-
 def duration(value: str) -> str | None:
-    if (n := _milliseconds(value)) is None or n >= 1 << 31:
-        return None
-    return next(f"{n // size:.0f}{unit}" for unit, size in _UNITS_MS.items() if not n % size) if n else "0"
+    return None if (n := milliseconds(value)) is None else format_duration(n)
 
 
 def _tcp_value(setting: TcpSetting, value: str) -> str | None:
     """Return the number in the setting's unit. As in PostgreSQL, SHOW reports the default instead of 0."""
-    found = _DURATION.fullmatch(value)
+    found = DURATION.fullmatch(value)
     if found is None or (found[2] and not setting.unit):
         return None
-    scale = _UNITS_MS[found[2]] / _UNITS_MS[setting.unit] if found[2] else 1
+    scale = UNITS_MS[found[2]] / UNITS_MS[setting.unit] if found[2] else 1
     number = round(float(found[1]) * scale)
     return str(number or setting.default) if number < 1 << 31 else None
 
@@ -248,7 +245,7 @@ def display_name(name: str) -> str:
 def in_base_unit(name: str, value: str) -> tuple[str, str | None]:
     """Return a value and its unit as ``pg_settings`` lists them, such as 300000 and ms for ``5min``."""
     unit = _SETTINGS[name].unit if name in _SETTINGS else None
-    sizes = _UNITS_MS if unit in _UNITS_MS else _UNITS_KB
+    sizes = UNITS_MS if unit in UNITS_MS else _UNITS_KB
     if unit and (found := _QUANTITY.fullmatch(value)) and (written := found[2] or unit) in sizes:
         value = str(round(float(found[1]) * sizes[written] / sizes[unit]))
     return value, unit
@@ -360,7 +357,7 @@ class Settings:
         self.timeout_s, self._locking.timeout_s, self.max_lag_s = map(
             self.seconds, ("statement_timeout", "lock_timeout", MAX_LAG)
         )
-        self.slow_s = inf if (slow_ms := _milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
+        self.slow_s = inf if (slow_ms := milliseconds(self.get(SLOW_LOG))) is None else slow_ms / 1000
         self._store.reuse = self.get("crescando.reuse") == "on"
         self.zone = zones.setting_of(self.get("timezone"))
         role = int(state.current[_ROLE_OID] or state.current[_SESSION_OID])
@@ -414,7 +411,7 @@ class Settings:
 
     def seconds(self, name: str) -> float:
         """Return the current value of a duration."""
-        return (_milliseconds(self.get(name)) or 0) / 1000
+        return (milliseconds(self.get(name)) or 0) / 1000
 
     def all(self) -> dict[str, str]:
         """Return all current values."""
