@@ -7,12 +7,7 @@ from crescando.sql.tree import Parsed
 _ON = ("on", "true", "yes", "1")
 _UTF8 = ("utf8", "utf-8", "utf8mb4", "unicode")
 _UTC = ("utc", "etc/utc", "gmt", "+00:00", "0")
-_TIMEOUTS = (
-    "statement_timeout",
-    "lock_timeout",
-    "idle_in_transaction_session_timeout",
-    "transaction_timeout",
-)
+_TIMEOUTS = ("idle_in_transaction_session_timeout", "transaction_timeout")
 
 # The values at which a setting is harmless; an empty tuple allows all.
 # fmt: off

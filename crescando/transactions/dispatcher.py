@@ -117,6 +117,7 @@ class TransactionDispatcher(Dispatcher):
         """Whether a function that waits for this attempt's locks would never commit."""
         self._work = work = Workspace(self, home, self.mode)
         self._sender, self._locker = work.sender, work.locker
+        self.timeouts = work.timeouts
         self._runner = StatementRunner(work)
         self.catalog = work.catalog  # type: ignore[method-assign]  # Saves a call in every statement.
         self._queue: deque[QueuedStatement] = deque()

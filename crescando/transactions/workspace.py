@@ -94,6 +94,8 @@ class Workspace:
         self.blind = BlindUpdates()
         self.setting_undo: list[Callable[[], None]] = []
         """Restores the settings that the transaction has changed, the latest last."""
+        self.timeouts: dict[str, float | None] = {}
+        """The timeouts that it has SET, in seconds and by name. None stands for the session's value."""
         self.n_writing = 0
         """The nesting depth of the writes that depend on the current reads."""
         self.fatal: Exception | None = None

@@ -116,6 +116,9 @@ class WriteOrder(Protocol):
     def break_deadlock(self, operation: Pending | None, awaits_caller: Callable[[Wait], bool]) -> None:
         """Fail the write that holds up an operation or the queue, if it waits for the blocked caller."""
 
+    def wake_cancelled(self) -> None:
+        """End the waits of the writes that have been cancelled."""
+
     def needs_planning(self, request: Request) -> bool:
         """Return whether an atomic write to a table without rules must be passed to `submit`."""
 
@@ -280,6 +283,9 @@ class Dispatcher:
 
     execution = "auto"
     """On `home`, where queries run; see `Session.subsession`."""
+
+    statement_timeout_s = 0.0
+    """On `session`, its ``statement_timeout``, or 0 for none."""
 
     party: Party | None = None
     """Set on the `home` of a session that runs one statement at a time."""
@@ -802,6 +808,8 @@ class SentOperation(Pending, gc=False, eq=False):
         self.is_cancelled |= not is_abandoned
         if not (is_abandoned or self._is_done):
             self._dispatcher.backend.cancel((self,))
+            if self.is_blocking:  # It may wait outside the session's queue, which the backend cannot reach.
+                self._dispatcher.home.order.wake_cancelled()
         retry = self._retry
         if retry is not None and retry.done() and retry.exception() is None:
             retry.result()[0].withdraw(is_abandoned=is_abandoned)

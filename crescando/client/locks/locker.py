@@ -52,6 +52,8 @@ _ABSENT: Any = object()
 class Abortable(Protocol):
     """The transaction of a `Locker`."""
 
+    timeouts: dict[str, float | None]
+
     def abort_if_open(self, error: Exception) -> None:
         """Fail its later statements and release its locks and forks, unless its commit has begun."""
 
@@ -83,6 +85,14 @@ class Locker(Requester):
         self.rows: dict[Name, LockedRow] = {}
         self.lenders: list[Locker] = []
         self._undo: list[tuple[dict[Any, Any], Any, Any]] = []
+
+    @property
+    def _timeout_s(self) -> float:
+        """The ``lock_timeout`` that its transaction has set, or else the session's."""
+        reference = (self.principal or self)._transaction
+        transaction = None if reference is None else reference()
+        seconds = None if transaction is None else transaction.timeouts.get("lock_timeout")
+        return self._settings.timeout_s if seconds is None else seconds
 
     # Statements and the commit.
 

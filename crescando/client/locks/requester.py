@@ -92,6 +92,10 @@ class Requester(ClientHolder):
         self._n_requests = 0
 
     @property
+    def _timeout_s(self) -> float:
+        return self._settings.timeout_s
+
+    @property
     def has_ended(self) -> bool:
         """Whether it has been closed or cancelled, and so takes no further locks."""
         return self._is_closed or self._is_cancelled
@@ -289,7 +293,7 @@ class Requester(ClientHolder):
         with self.table.mutex:
             if self._queues.covers(trial):
                 return None
-            waiter = self._begin(trial, self._settings.timeout_s)
+            waiter = self._begin(trial, self._timeout_s)
         yield from self._await(trial)
         return waiter.reply
 
@@ -313,7 +317,7 @@ class Requester(ClientHolder):
                 if is_next and self.borrow(wait, queues.blockers(self, name, strength)):
                     queues.take(self, name, strength)
                     return waiter.row
-                self._begin(wait, self._settings.timeout_s if has_timeout else 0.0)
+                self._begin(wait, self._timeout_s if has_timeout else 0.0)
             yield from self._await(wait)
             # A large write can have claimed the name during the wait.
             is_examined = not (is_central or waiter.reply or (table.implicit and self._unexamined_by(name)))
@@ -392,7 +396,7 @@ class Requester(ClientHolder):
             wait = TableWait(self, table, mode, since_s=time.monotonic())
             if is_courteous:
                 wait.courtesy = Courtesy(set(self._queues.holders_for(wait)))
-            self._begin(wait, self._settings.timeout_s)
+            self._begin(wait, self._timeout_s)
         yield from self._await(wait)
         return True
 
@@ -411,7 +415,7 @@ class Requester(ClientHolder):
         waiter = Waiter(table=table)
         wait = LoggedWait(self, lock, since_s=time.monotonic(), context=waiter)
         with self.table.mutex:
-            self._begin(wait, self._settings.timeout_s)
+            self._begin(wait, self._timeout_s)
         yield from self._await(wait)
 
     # Waits.

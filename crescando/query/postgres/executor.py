@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
@@ -50,6 +51,7 @@ from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
 from crescando.query.postgres.settings import Setting
+from crescando.query.postgres.timeouts import STATEMENT_TIMEOUT, StatementTimer, TimedHandle, timeout_of
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
@@ -124,6 +126,8 @@ class _Translations:
     def __init__(self) -> None:
         self._translator, self._visible = PostgresTranslator(), VisibleSchemas()
         self.clocks = Clocks()
+        self.has_timeouts = False
+        """Whether any session has set a timeout. Until then, statements skip the lookup."""
 
     def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
         return self._translator.translate(text, self._visible.of(catalog), oids)
@@ -227,7 +231,7 @@ class PostgresExecutor:
         if isinstance(command, SetClock):
             return self._translations.clocks.apply(self._executor.dispatcher, command)
         if command is not None:
-            return command.apply(self._executor.dispatcher)
+            return self._apply(command)
         parameters = Parameters.of(text := requoted(text), params)
         if timeout_s is None and (known := self._repeated(text, parameters)) is not None:
             refuse_blocking()
@@ -237,9 +241,14 @@ class PostgresExecutor:
         run = self._executor.new_run(timeout_s)
         run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         perform = partial(self._perform, run, text, parameters)
-        return self._clock(text).run(
-            self._executor.blocking, run, partial(self._translating, run, text, perform)
-        )
+        translating = self._timed if self._translations.has_timeouts else self._translating
+        return self._clock(text).run(self._executor.blocking, run, partial(translating, run, text, perform))
+
+    def _timed(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
+        """Like `_translating`, under the ``statement_timeout``."""
+        seconds = timeout_of(run.dispatcher, STATEMENT_TIMEOUT)
+        with StatementTimer(run.dispatcher, seconds, run.cancel) if seconds else nullcontext():
+            return self._translating(run, text, action)
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
@@ -253,18 +262,24 @@ class PostgresExecutor:
                 self._clock(text).run,
                 self._executor.in_transaction,
                 timeout_s,
-                lambda run: self._translating(run, text, partial(self._write_many, run, text, sets)),
+                lambda run: self._timed(run, text, partial(self._write_many, run, text, sets)),
             )
             return n_affected
 
-    def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
+    def submit(
+        self, text: str, params: Params, planned_for: PlannedFor | None = None, *, is_timed: bool = False
+    ) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
         if self._latest is not None:
             self._keep_order()
         try:
             if (command := command_of(text)) is not None:
                 return self._submit_command(command, text, params)
-            parameters, dispatcher = Parameters.of(text := requoted(text), params), self._executor.dispatcher
+            dispatcher = self._executor.dispatcher
+            may_time = self._translations.has_timeouts and not is_timed
+            if may_time and (seconds := timeout_of(dispatcher, STATEMENT_TIMEOUT)):
+                return TimedHandle(dispatcher, seconds, self.submit(text, params, planned_for, is_timed=True))
+            parameters = Parameters.of(text := requoted(text), params)
             if planned_for is None and (known := self._repeated(text, parameters)) is not None:
                 try:
                     if known.takes_values and not known.plan.reads_clock:
@@ -292,9 +307,13 @@ class PostgresExecutor:
             return executor.submit_control(command, params)
         if isinstance(command, SetClock):
             self._translations.clocks.apply(executor.dispatcher, command)
-        elif (shown := command.apply(executor.dispatcher)) is not None:
+        elif (shown := self._apply(command)) is not None:
             return Answered(executor.dispatcher, shown)
         return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
+
+    def _apply(self, command: Setting) -> Answer | None:
+        self._translations.has_timeouts |= command.timeout is not None
+        return command.apply(self._executor.dispatcher)
 
     def _repeated(self, text: str, parameters: Parameters) -> Repeated | None:
         """Return the plan of a statement's latest execution, if that holds and nothing must run before."""

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.expressions.values.columns import string_column
+from crescando.query.postgres.timeouts import TIMEOUTS, SetTimeout, timeout_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.ignored_settings import require_harmless
 from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.settings import SERVER_VERSION, SERVER_VERSION_NUMBER, format_duration
 from crescando.sql.tree import Parsed
 from crescando.types import Position
 
+if TYPE_CHECKING:
+    from crescando.transactions.dispatcher import TransactionDispatcher
+
 REUSE = "crescando.reuse"
+
+_ISOLATION = "transaction_isolation"
+_CONSTANTS = {"server_version": SERVER_VERSION, "server_version_num": SERVER_VERSION_NUMBER}
+_SPELLINGS = {"crescando . reuse": REUSE, "transaction isolation level": _ISOLATION}
 
 _BOOLEANS = {
     **dict.fromkeys(("on", "true", "yes", "1", "default"), True),
@@ -23,18 +32,23 @@ _BOOLEANS = {
 
 
 class Setting(NamedTuple):
-    """A statement that changes or shows ``crescando.reuse``. A SET that has no effect does neither."""
+    """A statement that changes or shows a setting. A SET that has no effect does neither."""
 
     reuse: bool | None = None
-    shows_reuse: bool = False
+    timeout: SetTimeout | None = None
+    shown: str = ""
 
     @classmethod
     def parse(cls, text: str) -> Setting | None:
         """Return the command, or None for RESET or SHOW of another setting."""
         parser = PostgresParser(text)
         verb = parser.accept("set local", "set session", "set", "reset", "show")
-        if parser.accept("crescando . reuse"):
-            setting = cls(shows_reuse=True) if verb == "show" else cls(_read_reuse(parser, verb))
+        if verb == "show" and (name := parser.accept(*_SPELLINGS, *_CONSTANTS, *TIMEOUTS, _ISOLATION)):
+            setting = cls(shown=_SPELLINGS.get(name, name))
+        elif parser.accept("crescando . reuse"):
+            setting = cls(_read_reuse(parser, verb))
+        elif name := parser.accept(*TIMEOUTS):
+            setting = cls(timeout=SetTimeout.read(parser, verb, name))
         elif verb.startswith("set"):
             require_harmless(Parsed(text, parser.setting("set"), ()))
             setting = cls()
@@ -46,17 +60,31 @@ class Setting(NamedTuple):
     @property
     def columns(self) -> tuple[ColumnDef, ...]:
         """The columns of the result."""
-        return (ColumnDef(REUSE, DataType.STRING),) if self.shows_reuse else ()
+        return (ColumnDef(self.shown, DataType.STRING),) if self.shown else ()
 
     def apply(self, dispatcher: Dispatcher) -> Answer | None:
         """Execute the statement. It changes no result, so it need not wait for earlier ones."""
         dispatcher.check_usable()
         if self.reuse is not None:
             dispatcher.reuse.is_on = self.reuse
-        if not self.shows_reuse:
+        if self.timeout is not None:
+            self.timeout.apply(dispatcher)
+        if not self.shown:
             return None
-        value = string_column(DataType.STRING, ["on" if dispatcher.reuse.is_on else "off"], None)
-        return Answer.of(Position(0), (REUSE,), [value])
+        value = string_column(DataType.STRING, [_current_value(dispatcher, self.shown)], None)
+        return Answer.of(Position(0), (self.shown,), [value])
+
+
+def _current_value(dispatcher: Dispatcher, name: str) -> str:
+    if name in TIMEOUTS:
+        return format_duration(round(1000 * timeout_of(dispatcher, name)))
+    if name == REUSE:
+        return "on" if dispatcher.reuse.is_on else "off"
+    if name != _ISOLATION:
+        return _CONSTANTS[name]
+    if dispatcher.is_transaction:
+        return cast("TransactionDispatcher", dispatcher).mode.level or "serializable"
+    return "read committed"  # The level of BEGIN.
 
 
 def _read_reuse(cursor: Cursor, verb: str) -> bool:

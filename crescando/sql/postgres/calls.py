@@ -34,6 +34,7 @@ from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.sets import as_value, unnested
+from crescando.sql.postgres.settings import version_string
 from crescando.sql.postgres.source_calls import SourceCalls
 from crescando.sql.postgres.system import ClientFunction, needs_server
 from crescando.sql.postgres.types import (
@@ -144,8 +145,11 @@ class CallBinder(SourceCalls, ABC):
         return coerced
 
     def _without_server(self, node: Node) -> Value:
-        """Bind the session functions that queries of ``information_schema`` use, and refuse the others."""
+        """Bind ``version`` and the functions for queries of ``information_schema``; refuse the others."""
         name = node.this
+        if name == "version" and not (node.expressions or self.inputs.is_stored):
+            _check_plain(node)
+            return replace(values.cast(literal(version_string()), Type("text")), name=name)
         if name not in ("current_schema", "current_database") or node.expressions or self.inputs.is_stored:
             raise needs_server(name)
         _check_plain(node)

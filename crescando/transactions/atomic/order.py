@@ -243,6 +243,13 @@ class SessionOrder:
         if operation is None or any(each is operation for each in promises):
             running.break_deadlock(awaits_caller)
 
+    def wake_cancelled(self) -> None:
+        """See `WriteOrder.wake_cancelled`."""
+        if (running := self._running) is not None:
+            running.wake()
+        for each_apart in self._apart.copy():
+            each_apart.wake()
+
     def end_backoff(self) -> None:
         """End the pauses of writes, whose next attempts then find the session closed."""
         for paused in self._paused.copy():
@@ -277,10 +284,7 @@ class SessionOrder:
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
-        if (running := self._running) is not None:
-            running.wake()
-        for each_apart in self._apart.copy():
-            each_apart.wake()
+        self.wake_cancelled()
         if sent := tuple(each for each in pendings if each.number):
             self._backend.cancel(sent)
         if held := tuple(each for each in pendings if each not in sent):

@@ -123,7 +123,7 @@ def test_every_kind_of_session_translates_its_statements(store):
     ("statement", "parameters", "sqlstate", "message"),
     [
         ("SELECT * FROM pg_class", (), "0A000", "only through the PostgreSQL server"),
-        ("SELECT version()", (), "0A000", "only through the PostgreSQL server"),
+        ("SELECT pg_backend_pid()", (), "0A000", "only through the PostgreSQL server"),
         ("SELECT $1, $2", (1,), "42P02", r"no value for parameter \$2"),
         ("SELECT $1", (1, 2), "42P02", r"no parameter \$2"),
         ("SELECT $1", ("\0",), "22021", "invalid byte sequence"),
@@ -297,7 +297,7 @@ def test_the_runner_of_a_server_translates_a_string(store):
         ("SHOW TABLES", r"store\.tables\(\)"),
         ("COPY t TO STDOUT", "crescando export"),
         ("RESET work_mem", "RESET is not supported"),
-        ("SET statement_timeout = 5", "pass timeout_s"),
+        ("SET transaction_timeout = 5", "pass timeout_s"),
         ("SET LOCAL crescando.reuse = off", "use SET and RESET"),
     ],
 )
