@@ -956,7 +956,10 @@ class Executor:
     def _run_directly(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         """Execute a query without the log; return None if it needs that."""
         run.check(is_change=False)
-        if (begun := begin_directly(plan, run.dispatcher, params)) is None:
+        session = run.dispatcher
+        if session.home.reads_replica and session.may_bypass():
+            session = session.home
+        if (begun := begin_directly(plan, session, params)) is None:
             return None
         direct, scan = begun
         self._reading[scan] = run  # `close` waits for it, as for a read in the log.

@@ -286,6 +286,38 @@ def test_transactions_and_duckdb_sessions_keep_their_paths(store, observer):
     assert observer.n_answered == before
 
 
+@each_query
+def test_read_committed_skips_the_log_until_it_writes(store, observer, query):
+    with store.subsession() as transaction:
+        transaction.sql("BEGIN ISOLATION LEVEL READ COMMITTED")
+        observer.warm(partial(transaction.sql, query))
+        for each in SHIP:
+            store.sql(each)
+        assert transaction.sql(query).rows() == [(1, 1)]
+        for each in SHIP:
+            transaction.sql(each)
+        assert transaction.sql(query).rows() == [(2, 2)]
+
+
+@pytest.mark.parametrize(
+    ("level", "statement", "expected"),
+    [
+        ("READ COMMITTED", "TRUNCATE stock", None),
+        ("READ COMMITTED", "ALTER TABLE stock ALTER taken TYPE int USING taken + 5", 5),
+        ("REPEATABLE READ", "SELECT count(*) FROM depots", 0),
+    ],
+)
+def test_a_transaction_with_its_own_state_reads_that(store, observer, level, statement, expected):
+    query = "SELECT max(taken) FROM stock WHERE depot >= 0"
+    observer.warm(partial(store.sql, query))
+    with store.subsession() as transaction:
+        transaction.sql(f"BEGIN ISOLATION LEVEL {level}")
+        transaction.sql(statement)
+        if level == "REPEATABLE READ":
+            store.sql(SHIP[0])
+        assert [transaction.sql(query).rows() for _ in range(3)] == [[(expected,)]] * 3
+
+
 class Work:
     """An execution that needs `total` units."""
 
