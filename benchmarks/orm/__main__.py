@@ -3,6 +3,7 @@
 import argparse
 import sys
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -15,6 +16,7 @@ from benchmarks.orm.data import n_accounts
 from benchmarks.orm.targets import NAMES, Target, started
 from benchmarks.peers.databases import postgres_server
 from benchmarks.report import machine, markdown, progress, save
+from benchmarks.reuse import announce
 
 type Medians = dict[str, dict[str, float]]
 
@@ -75,7 +77,7 @@ def table(medians: Medians, names: list[str]) -> str:
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.orm", description=__doc__)
     parser.add_argument("--rows", type=int, default=3_000_000, help="the number of events")
-    parser.add_argument("--rounds", type=int, default=11, help="the rounds of timed operations")
+    parser.add_argument("--rounds", type=int, default=7, help="the rounds of timed operations")
     parser.add_argument("--requests", type=int, default=40, help="the requests of each thread under load")
     parser.add_argument("--only", nargs="+", choices=NAMES, default=NAMES)
     parser.add_argument("--out", type=Path, help="write the JSON object to this file")
@@ -86,12 +88,13 @@ def main(arguments: list[str] | None = None) -> int:
     if "postgres" in names and (reason := postgres_server.unavailable()):
         progress(f"without PostgreSQL: {reason}")
         names.remove("postgres")
+    announce()
     wait_for_kernels()
     with ExitStack() as stack:
-        targets = {}
-        for name in names:
-            progress(f"filling and migrating: {name}")
-            targets[name] = stack.enter_context(started(name, options.rows))
+        progress("filling and migrating")
+        with ThreadPoolExecutor(len(names)) as pool:
+            filled = pool.map(stack.enter_context, [started(name, options.rows) for name in names])
+        targets = dict(zip(names, filled, strict=True))
         # The timing comes first, while SQLite still has the same rows as the others.
         progress("timing the operations")
         medians, failures = measure(targets, options.rows, options.rounds)

@@ -5,6 +5,7 @@ from decimal import Decimal
 from hashlib import md5
 from pathlib import Path
 from random import Random
+from threading import Lock
 from typing import Any
 from uuid import UUID
 
@@ -32,6 +33,8 @@ FROM generate_series(1, {rows}::bigint) AS i
 """
 COUNTERS = "INSERT INTO counters VALUES ('views', 0)"
 
+_MIGRATING = Lock()  # Alembic's `op` and `context` are global to the process.
+
 
 def n_accounts(n_rows: int) -> int:
     return max(100, n_rows // 100)
@@ -48,15 +51,12 @@ def execute(session: Session, statements: list[str], n_rows: int) -> None:
         session.execute(text(statement.format(rows=n_rows, **sizes)))
 
 
-def alembic(session: Session) -> config.Config:
-    """Return Alembic's configuration for the session's transaction."""
-    found = config.Config(attributes={"connection": session.connection()})
-    found.set_main_option("script_location", str(Path(__file__).with_name("migrations")))
-    return found
-
-
 def migrate(session: Session, revision: str) -> None:
-    command.upgrade(alembic(session), revision)
+    """Upgrade the schema in the session's transaction."""
+    settings = config.Config(attributes={"connection": session.connection()})
+    settings.set_main_option("script_location", str(Path(__file__).with_name("migrations")))
+    with _MIGRATING:
+        command.upgrade(settings, revision)
 
 
 def new_events(random: Random, n_rows: int, count: int) -> list[dict[str, Any]]:

@@ -17,7 +17,6 @@ from benchmarks.orm.database import AsyncDatabase, Database, Work
 from benchmarks.orm.service import create_app
 from benchmarks.peers.databases.postgres_server import BULK_SETTINGS, PostgresServer
 from benchmarks.peers.processes import free_ports
-from benchmarks.reuse import announce
 
 NAMES = ("embedded", "async", "server", "postgres", "sqlite")
 
@@ -88,6 +87,5 @@ def _database(name: str, stack: ExitStack) -> Database:
         path = Path(stack.enter_context(TemporaryDirectory()), "db")
         if name == "sqlite":
             return sqlite.database(f"sqlite:///{path}")
-        announce()
         return (AsyncDatabase if name == "async" else Database)(f"crescando:///{path}?reuse=false")
     return Database(url.replace("postgresql:", "postgresql+psycopg:"))
