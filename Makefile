@@ -117,6 +117,7 @@ test-processes: kernels ## Run the tests of drivers and applications against a s
 
 test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
 	$(BIN)/python -m pytest -q tests/dbapi/suite
+	$(BIN)/python -m pytest -q tests/dbapi/suite --db asyncio
 
 # The lock file has the newest version. Those before 4.1 have only the functions.
 SPARK_VERSIONS ?= 3.5 4.0 4.1 4.2

@@ -67,6 +67,11 @@ def is_own_thread() -> bool:
     return threading.current_thread().name.startswith("crescando")
 
 
+def is_only_thread(ident: int) -> bool:
+    """Return whether the program has no other thread than this one, apart from those of this package."""
+    return [x.ident for x in threading.enumerate() if not x.name.startswith("crescando")] == [ident]
+
+
 def cannot_wait() -> bool:
     """Return whether the store may need this thread in order to complete an operation."""
     return this_thread.runs_operations or (is_collecting() and is_own_thread())

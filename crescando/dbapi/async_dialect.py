@@ -16,7 +16,7 @@ from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from crescando.client.futures.workers import in_thread
 from crescando.dbapi.connection import Connection, Cursor
-from crescando.dbapi.dialect import CrescandoDialect, ExecutionContext, RecordingDialect
+from crescando.dbapi.dialect import CrescandoDialect, ExecutionContext, RecordingDialect, only_records
 from crescando.expressions.binder.template import Params
 from crescando.sql.parser.control import Control
 
@@ -62,12 +62,17 @@ class _AsyncContext(ExecutionContext):
 class AsyncDialect(CrescandoDialect):
     """The dialect for ``crescando://`` URLs under asyncio."""
 
+    driver = "asyncio"
     is_async = True
     supports_statement_cache = True
     supports_server_side_cursors = True
     has_terminate = True  # Closing a connection never waits, so the pool can discard one anywhere.
     execution_ctx_cls = _AsyncContext
     connection_cls = _Connection
+
+    @classmethod
+    def get_dialect_cls(cls, url: URL) -> type[CrescandoDialect]:
+        return AsyncRecordingDialect if only_records(url) else cls
 
     @classmethod
     def get_pool_class(cls, url: URL) -> type[Pool]:

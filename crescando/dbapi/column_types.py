@@ -17,6 +17,8 @@ from sqlalchemy.dialects.postgresql.types import PGUuid
 
 from crescando.catalog.user_types import EnumType
 from crescando.common.dates import dt
+from crescando.datatypes.array_literals import join_array
+from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.type_names import type_name
@@ -47,6 +49,10 @@ class TypeCompiler(PGTypeCompiler):
     def visit_VARDECIMAL(self, type_: Any, **kw: Any) -> str:  # noqa: N802
         return "NUMERIC"
 
+    def visit_FLOAT(self, type_: Any, **kw: Any) -> str:  # noqa: N802
+        # Alembic compares this with the spelling of the reflected type.
+        return "REAL" if (type_.precision or 53) <= 24 else "DOUBLE PRECISION"
+
     def visit_enum(self, type_: Any, **kw: Any) -> str:
         return str(super().visit_enum(type_, **kw) if type_.name else self.visit_VARCHAR(type_, **kw))
 
@@ -55,6 +61,9 @@ class TypeCompiler(PGTypeCompiler):
             raise exc.CompileError("an array has only one dimension in crescando; omit dimensions")
         return str(super().visit_ARRAY(type_, **kw))
 
+    visit_BINARY = visit_VARBINARY = visit_BLOB = PGTypeCompiler.visit_BYTEA  # noqa: N815
+    visit_NCHAR, visit_NVARCHAR = PGTypeCompiler.visit_CHAR, PGTypeCompiler.visit_VARCHAR  # noqa: N815
+    visit_CLOB = PGTypeCompiler.visit_TEXT  # noqa: N815
     visit_DATETIME = PGTypeCompiler.visit_TIMESTAMP  # noqa: N815
     visit_DOUBLE = PGTypeCompiler.visit_DOUBLE_PRECISION  # type: ignore[assignment]  # noqa: N815
 
@@ -73,7 +82,7 @@ class _Enum(postgresql.ENUM):
     def adapt_emulated_to_native(cls, impl: Any, **kw: Any) -> Any:
         if impl.name:
             return super().adapt_emulated_to_native(impl, **kw)
-        return impl.adapt_to_emulated(types.Enum, native_enum=False)
+        return impl.adapt(types.Enum, native_enum=False)
 
 
 class _Date(types.Date):
@@ -92,6 +101,26 @@ class _Numeric(types.Numeric[Any]):
         return _unless_null((lambda value: Decimal(str(value))) if self.asdecimal else float)
 
 
+class _Interval(postgresql.INTERVAL):
+    @classmethod
+    def adapt_emulated_to_native(cls, interval: Any, **kw: Any) -> Any:  # type: ignore[override]
+        return cls(precision=interval.second_precision)
+
+    def literal_processor(self, dialect: Any) -> Any:
+        # SQLAlchemy's own literal is a float of seconds, which loses days and digits.
+        return lambda value: f"CAST('{Interval.of(*span_of(value))}' AS INTERVAL)"
+
+
+class _JsonPath(types.JSON.JSONPathType):
+    # SQLAlchemy's own conversion does not quote the keys.
+    def bind_processor(self, dialect: Any) -> Any:
+        return lambda path: list(map(str, path))
+
+    def literal_processor(self, dialect: Any) -> Any:
+        render = types.String().literal_processor(dialect)
+        return lambda path: render(join_array(list(map(str, path))))
+
+
 class _Float(types.Float[Any]):
     result_processor = _Numeric.result_processor
 
@@ -100,6 +129,9 @@ IMPLEMENTATIONS: dict[Any, Any] = {
     **PGDialect.colspecs,
     types.Date: _Date,
     types.Enum: _Enum,
+    types.Interval: _Interval,
+    postgresql.INTERVAL: _Interval,
+    types.JSON.JSONPathType: _JsonPath,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,
     types.Float: _Float,
@@ -116,13 +148,7 @@ def decoder(oid: int, parse_json: Callable[[str], Any]) -> Callable[[Any], Any] 
     return convert and _unless_null(convert)
 
 
-_STRINGS: dict[str, type[types.String]] = {
-    "varchar": types.VARCHAR,
-    "bpchar": types.CHAR,
-    "nvarchar": types.NVARCHAR,
-    "nchar": types.NCHAR,
-    "clob": types.CLOB,
-}
+_STRINGS: dict[str, type[types.String]] = {"varchar": types.VARCHAR, "bpchar": types.CHAR}
 
 _NORMALISED: dict[str, type[types.TypeEngine[Any]]] = {
     "uuid": types.UUID,
@@ -154,7 +180,7 @@ def reflected(column: ColumnDef, enum_type: Callable[[EnumType], types.Enum]) ->
         return _NORMALISED[column.declared]()
     if kind is DataType.STRING:
         name, length = column.string_type
-        return _STRINGS.get(column.declared.partition("(")[0], _STRINGS.get(name, types.TEXT))(length or None)
+        return _STRINGS.get(name, types.TEXT)(length or None)
     if kind.precision:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:

@@ -155,6 +155,8 @@ def _convert_table(
             continue
         if target == "time":
             _refuse_zones(connection, name, own)
+        if target != "interval[]":  # Unlike ALTER TABLE, a query names the invalid value.
+            connection.execute(f"SELECT count({_converted(own, target)}) FROM {name}")
         if column.default:
             connection.execute(f"ALTER TABLE {name} {alter} DROP DEFAULT")
         if target == "interval[]":

@@ -18,6 +18,7 @@ from sqlalchemy.util import asbool
 
 from crescando import dbapi
 from crescando.dbapi import column_types, compiler, ddl, legacy_columns, reflection, stores
+from crescando.sql.postgres.settings import SERVER_VERSION
 
 _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
@@ -43,10 +44,6 @@ class ExecutionContext(PGExecutionContext):
 
     dialect: Any
     cursor: Any
-
-    def pre_exec(self) -> None:
-        if self.compiled is not None:
-            legacy_columns.check(self)
 
     def post_exec(self) -> None:
         if oids := self.cursor._oids:  # The type codes of JSON and UUIDs would be those of strings.
@@ -82,6 +79,7 @@ class CrescandoDialect(reflection.ReflectingDialect):
 
     supports_statement_cache = True
     supports_native_decimal = True
+    insert_null_pk_still_autoincrements = True
     supports_virtual_generated_columns = False
     # Keys are generated in the order of VALUES, so SQLAlchemy needs no sorted subquery.
     insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
@@ -99,13 +97,11 @@ class CrescandoDialect(reflection.ReflectingDialect):
     @classmethod
     def get_dialect_cls(cls, url: URL) -> type[CrescandoDialect]:
         # Alembic's offline mode reads the URL only here.
-        return RecordingDialect if _only_records(url) else cls
+        return RecordingDialect if only_records(url) else cls
 
     @classmethod
-    def get_async_dialect_cls(cls, url: URL) -> type[CrescandoDialect]:
-        from crescando.dbapi.async_dialect import AsyncDialect, AsyncRecordingDialect
-
-        return AsyncRecordingDialect if _only_records(url) else AsyncDialect
+    def get_async_dialect_cls(cls, url: URL) -> Any:
+        return url.set(drivername="crescando+asyncio").get_dialect()
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -167,17 +163,22 @@ class CrescandoDialect(reflection.ReflectingDialect):
         return not dbapi_connection.closed
 
     def _get_server_version_info(self, connection: Any) -> tuple[int, ...]:
-        return 15, 0  # The release of PostgreSQL that the server reports too.
+        return tuple(map(int, SERVER_VERSION.split(".")))
 
     def _set_backslash_escapes(self, connection: Any) -> None:
         """Do nothing, since strings always conform to the standard."""
 
     # Statements and transactions.
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        legacy_columns.check(context)
         if context is not None and context.isddl:
             context.compiled.run(cursor, statement)
         else:
             cursor.execute(statement, parameters)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        legacy_columns.check(context)
+        cursor.executemany(statement, parameters)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
         self.do_execute(cursor, statement, (), context)
@@ -219,7 +220,8 @@ class RecordingDialect(CrescandoDialect):
     supports_statement_cache = True
 
 
-def _only_records(url: URL) -> bool:
+def only_records(url: URL) -> bool:
+    """Return whether a URL has ``constraints=record``."""
     values = url.normalized_query.get("constraints", ("enforce",))
     if values not in (("enforce",), ("record",)):
         raise exc.ArgumentError(

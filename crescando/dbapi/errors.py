@@ -94,7 +94,7 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
     match error:
         case errors.ConflictError() | errors.SnapshotExpiredError():
             return ConflictError
-        case errors.TransactionTooLargeError():
+        case errors.TransactionTooLargeError() | errors.LockNotAvailableError():
             return OperationalError
         case errors.ClosedError():
             return InterfaceError

@@ -78,8 +78,9 @@ class ColumnRecorder(PGCompiler):
 
 def check(context: Any) -> None:
     """Raise `ProgrammingError` if the statement of an execution needs a conversion."""
-    recorder = context.compiled.sql_compiler
-    if not recorder.expectations:
+    if context is None or context.compiled is None:
+        return
+    if not (recorder := context.compiled.sql_compiler).expectations:
         return
     driver, schemas = (
         driver_of(context.root_connection),

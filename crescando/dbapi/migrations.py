@@ -6,7 +6,7 @@ from typing import Any
 from alembic.autogenerate import comparators
 from sqlalchemy import Identity
 
-from crescando.dbapi.dialect import CrescandoDialect
+from crescando.dbapi.reflection import ReflectingDialect
 
 
 @comparators.dispatch_for("table")
@@ -15,7 +15,7 @@ def _keep_identities(context: Any, changes: Any, schema: Any, name: Any, stored:
 
     Releases up to 0.8.0 declared such keys as identities, and ``crescando convert`` does so too.
     """
-    if not isinstance(context.dialect, CrescandoDialect) or stored is None or model is None:
+    if not isinstance(context.dialect, ReflectingDialect) or stored is None or model is None:
         return
     key = model.autoincrement_column
     if key is None or key.server_default is not None:

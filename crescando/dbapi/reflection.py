@@ -32,7 +32,7 @@ class ReflectingDialect(PGDialect):
     """PostgreSQL's dialect without its catalog queries. An `Inspector` fetches the store's catalog once."""
 
     def _get_default_schema_name(self, connection: Any) -> str:
-        return "public"
+        return Catalog.cached(driver_of(connection)).namespace(None).schema
 
     @cache
     def _fetched(self, connection: Any, **kw: Any) -> Catalog:
@@ -285,11 +285,11 @@ def _index(table: TableSchema, index: Index, definitions: Definitions, options: 
     declared = {
         "postgresql_where": index.where and definitions.expression(table, index.where),
         "postgresql_using": index.method if index.method != "btree" else "",
-        "postgresql_include": list(index.included),
         "postgresql_ops": {name: x for name, x in zip(names, index.classes, strict=False) if name and x},
     }
-    found = {"name": index.name, "column_names": names, "unique": False}
-    found |= _dialect_options(options | {name: value for name, value in declared.items() if value})
+    found: dict[str, Any] = {"name": index.name, "column_names": names, "unique": False}
+    options |= {name: value for name, value in declared.items() if value}
+    found["dialect_options"] = options | {"postgresql_include": list(index.included)}
     # The rest of an element is its sort order.
     orders = [x.removeprefix(key).upper() for x, key in zip(index.elements, index.keys, strict=True)]
     words = [tuple(name for sql, name in _ORDERS.items() if sql in each) for each in orders]

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import count
+from threading import get_ident
 from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
@@ -149,6 +150,8 @@ class Blocks:
         try:
             if session.lock_use is not None:
                 session.lock_use.blocks[key] = partial(self._needs_thread, key)
+                if core is own:
+                    session.lock_use.unowned[key] = partial(_has_begun, weakref.ref(transaction), get_ident())
             if core is not own:
                 for each in own.queue_barrier():
                     core.follow(each)
@@ -167,6 +170,7 @@ class Blocks:
     def _end(self, key: int) -> None:
         if self._session.lock_use is not None:
             self._session.lock_use.blocks.pop(key, None)
+            self._session.lock_use.unowned.pop(key, None)
         if (block := self._blocks.get(key)) is not None:
             block.owner.release()
             block.ended.set_result(None)
@@ -185,6 +189,11 @@ class Blocks:
         if not self._session.is_forked:
             with suppress(ClosedError):
                 self._session.backend.call_later(0.0, work)
+
+
+def _has_begun(reference: weakref.ref[TransactionDispatcher], begun_in: int, thread: int, wait: Wait) -> bool:
+    """See `LockUse.unowned`."""
+    return thread == begun_in and (transaction := reference()) is not None and transaction.is_awaited_by(wait)
 
 
 def _abandon_later(reference: weakref.ref[Blocks], key: int) -> None:

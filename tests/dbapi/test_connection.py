@@ -1,7 +1,10 @@
 """Connections, transactions and errors of the PEP 249 driver."""
 
 import pickle
+import subprocess
+import sys
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -14,7 +17,10 @@ from crescando.certificates import Authority
 def connection(store):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT NOT NULL)")
     store.sql("INSERT INTO t VALUES (1, 50)")
-    return dbapi.connect(store)
+    opened = dbapi.connect(store)
+    yield opened
+    if not opened.closed:
+        opened.close()
 
 
 def committed(connection):
@@ -38,11 +44,65 @@ def test_with_commits_or_rolls_back_and_closes(connection, store):
     assert (connection.closed, other.closed, committed(connection)) == (True, True, {1: 1})
 
 
+def test_each_statement_reads_the_latest_commits(connection, store):
+    assert connection.execute("SELECT n FROM t").fetchall() == [(50,)]
+    store.sql("UPDATE t SET n = 70")
+    assert connection.execute("UPDATE t SET n = n + 1 RETURNING n").fetchall() == [(71,)]
+    connection.commit()
+
+
+@pytest.mark.parametrize("writer", ["store", "transaction", "autocommit"])
+def test_a_writer_waits_for_a_locked_row(connection, store, writer):
+    def increment():
+        if writer == "store":
+            return store.sql("UPDATE t SET n = n + 1")
+        with dbapi.connect(store, autocommit=writer == "autocommit") as other:
+            return other.execute("UPDATE t SET n = n + 1")
+
+    [(n,)] = connection.execute("SELECT n FROM t FOR UPDATE")
+    with dbapi.connect(store) as other, pytest.raises(dbapi.OperationalError) as caught:
+        other.execute("SELECT n FROM t FOR UPDATE NOWAIT")
+    assert caught.value.sqlstate == "55P03"
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(increment)
+        has_waited = wait([waiting], 0.2).not_done
+        connection.execute("UPDATE t SET n = ?", [2 * n])
+        connection.commit()
+        waiting.result()
+    assert has_waited
+    assert committed(connection) == {1: 101}
+
+
+def test_a_program_with_one_thread_does_not_wait_for_its_own_connection():
+    program = """
+import pytest
+from crescando import dbapi
+
+first, second = dbapi.connect(":memory:a"), dbapi.connect(":memory:a", autocommit=True)
+second.execute("CREATE TABLE t (id INT PRIMARY KEY)").execute("INSERT INTO t VALUES (1)")
+for waiting in "DROP TABLE t", "UPDATE t SET id = 2":
+    first.execute("DELETE FROM t")
+    for run in second.execute, second.store.sql:
+        with pytest.raises(Exception, match="another connection"):
+            run(waiting)
+    first.rollback()
+first.execute("DELETE FROM t")
+with pytest.raises(dbapi.OperationalError, match="lock timeout"):
+    second.execute("SET lock_timeout = 20").execute("SELECT * FROM t FOR UPDATE")
+assert second.execute("SELECT * FROM t FOR UPDATE SKIP LOCKED").fetchall() == []
+first.rollback()
+assert first.execute("SELECT * FROM t").fetchall() == [(1,)]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 def test_a_lost_update_is_a_conflict_that_can_be_retried(connection, store):
-    connection.execute("SELECT n FROM t").execute("UPDATE t SET n = 51")
+    connection.isolation_level = "REPEATABLE READ"
+    connection.execute("SELECT n FROM t")
     store.sql("UPDATE t SET n = 70")
     with pytest.raises(dbapi.ConflictError) as caught:
-        connection.commit()
+        connection.execute("UPDATE t SET n = 51").execute("COMMIT")
+    connection.rollback()
     error = pickle.loads(pickle.dumps(caught.value))
     assert isinstance(error, crescando.errors.ConflictError)
     assert (error.applied, str(error)) == ("no", str(caught.value.__cause__))

@@ -36,12 +36,10 @@ c, took = trips.c, trips.c.ended - trips.c.began
 TOOK = ROW["ended"] - ROW["began"]
 
 
-@pytest.fixture(scope="module", params=["interval", "timestamp"])
-def engine(shared_store, request):
-    """The column of an Interval was a timestamp up to 0.8.0."""
+@pytest.fixture(scope="module")
+def engine(shared_store):
     engine = sa.create_engine("crescando+dbapi://", connect_args={"database": shared_store})
     trips.create(engine)
-    shared_store.sql(f"ALTER TABLE trips DROP pause, ADD pause {request.param}")
     with engine.begin() as connection:
         connection.execute(trips.insert(), [ROW, dict.fromkeys(ROW) | {"id": 2}])
     yield engine

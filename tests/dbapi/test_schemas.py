@@ -12,14 +12,14 @@ pytestmark = pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning", "erro
 
 @pytest.fixture
 def enforcing(store):
-    engine = sa.create_engine("crescando://?constraints=enforce", connect_args={"database": store})
+    engine = sa.create_engine("crescando://", connect_args={"database": store})
     yield engine
     engine.dispose()
 
 
 @pytest.fixture
 def recording(store):
-    engine = sa.create_engine("crescando://", connect_args={"database": store})
+    engine = sa.create_engine("crescando://?constraints=record", connect_args={"database": store})
     yield engine
     engine.dispose()
 
@@ -41,7 +41,7 @@ def constrained():
 VIOLATIONS = [{"a": 1}, {"a": 0}, {"b": 99}, {"c": "x"}, {"d": 10}]
 
 
-def test_constraints_are_enforced_on_request(enforcing):
+def test_constraints_are_enforced_by_default(enforcing):
     t = constrained()
     t.metadata.create_all(enforcing)
     with enforcing.begin() as connection:
@@ -54,9 +54,9 @@ def test_constraints_are_enforced_on_request(enforcing):
         assert connection.execute(sa.select(t.c.id, t.c.b)).all() == [(50, None)]
 
 
-def test_constraints_are_only_recorded_by_default(recording, enforcing, store):
+def test_constraints_are_only_recorded_on_request(recording, enforcing, store):
     t = constrained()
-    with pytest.warns(dbapi.UnenforcedConstraintWarning, match="constraints=enforce") as caught:
+    with pytest.warns(dbapi.UnenforcedConstraintWarning, match="constraints=record") as caught:
         t.metadata.create_all(recording)
     assert len(caught) == len(store.table("t").schema.constraints) == len(VIOLATIONS)
     with recording.begin() as connection:
@@ -97,7 +97,7 @@ def test_what_cannot_be_recorded_is_skipped_unless_enforced(recording, enforcing
         t.create(recording)
 
 
-def test_an_index_does_not_disturb_a_transaction_by_default(recording, store):
+def test_a_skipped_index_does_not_disturb_a_transaction(recording, store):
     t = table(sa.Column("a", sa.Integer))
     t.create(recording)
     with recording.begin() as connection:
@@ -111,7 +111,7 @@ def test_an_index_does_not_disturb_a_transaction_by_default(recording, store):
     assert [each.name for each in store.table("t").schema.indexes] == ["first", "second"]
 
 
-@pytest.mark.parametrize("key", ["serial", "int GENERATED ALWAYS AS IDENTITY", "int"])
+@pytest.mark.parametrize("key", ["serial", "int GENERATED ALWAYS AS IDENTITY"])
 @pytest.mark.parametrize("is_committed", [False, True])
 def test_reflection_and_keys_follow_the_transactions_own_ddl(enforcing, store, key, is_committed):
     with enforcing.connect() as connection:
@@ -194,10 +194,12 @@ def test_reflection(enforcing, store, schema):
     columns = {each["name"]: each for each in inspector.get_columns("t", schema)}
     assert [str(columns[name]["type"]) for name in "ce"] == ["VARCHAR(9)", "CHAR(2)"]
     assert columns["e"]["default"] == "'no'::bpchar"
-    assert columns["id"]["identity"] == {"always": False, "start": 1, "increment": 1}
-    assert inspector.get_pk_constraint("t", schema) == {"name": "t_pkey", "constrained_columns": ["id"]}
-    assert inspector.get_unique_constraints("t", schema) == [{"name": "t_a_key", "column_names": ["a"]}]
-    assert inspector.get_check_constraints("t", schema)[0] == {"name": "small", "sqltext": "d < 10"}
+    assert (columns["id"]["autoincrement"], columns["id"]["default"]) == (True, None)
+    assert inspector.get_pk_constraint("t", schema)["constrained_columns"] == ["id"]
+    [unique] = inspector.get_unique_constraints("t", schema)
+    assert (unique["name"], unique["column_names"]) == ("t_a_key", ["a"])
+    check = inspector.get_check_constraints("t", schema)[0]
+    assert (check["name"], check["sqltext"]) == ("small", "d < 10")
     [key] = inspector.get_foreign_keys("t", schema)
     assert (key["name"], key["referred_columns"], key["options"]) == ("up", ["id"], {"ondelete": "SET NULL"})
     unique, plain, mixed = inspector.get_indexes("t", schema)

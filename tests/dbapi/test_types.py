@@ -51,7 +51,7 @@ def test_alembic_renders_the_types(connection, table):
     code = render_python_code(
         produce_migrations(context, sa.MetaData()).downgrade_ops, migration_context=context
     )
-    for each in ("sa.TIME()", "VARDECIMAL()", "sa.INTEGER()", "postgresql.INTERVAL()"):
+    for each in ("postgresql.TIME()", "sa.NUMERIC()", "sa.INTEGER()", "postgresql.INTERVAL()"):
         assert f"postgresql.ARRAY({each})" in code
 
 

@@ -51,7 +51,7 @@ from crescando.common.clock import time
 from crescando.common.forks import MARK, process_mark
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
-from crescando.common.threads import Future, Mutex, in_one_step
+from crescando.common.threads import Future, Mutex, in_one_step, is_only_thread
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
@@ -171,15 +171,19 @@ class LockUse:
         whether only a given thread can release its lock for a wait.
     attempts : dict
         The same for the running functions of `run_transaction` whose transactions have locks.
+    unowned : dict
+        For the `blocks` of subsessions, which any thread can end, whether a given thread has begun one that
+        stops a wait.
     is_observed : bool
         Whether a write has met one of the `blocks`.
     """
 
-    __slots__ = ("attempts", "blocks", "is_observed")
+    __slots__ = ("attempts", "blocks", "is_observed", "unowned")
 
     def __init__(self) -> None:
         self.blocks: dict[int, Callable[[int, Wait], bool]] = {}
         self.attempts: dict[int, Callable[[int, Wait], bool]] = {}
+        self.unowned: dict[int, Callable[[int, Wait], bool]] = {}
         self.is_observed = False
 
     def must_observe(self) -> bool:
@@ -192,6 +196,11 @@ class LockUse:
         """Return whether a wait cannot end while a thread is blocked."""
         owned = (*self.blocks.copy().values(), *self.attempts.copy().values())
         return any(needs(thread, wait) for needs in owned)
+
+    def awaits_only_thread(self, thread: int, wait: Wait) -> bool:
+        """Return whether a wait is for one of the `unowned`, which no other thread exists to end."""
+        is_own = any(has_begun(thread, wait) for has_begun in self.unowned.copy().values())
+        return is_own and is_only_thread(thread)
 
 
 class PrivateTables(Protocol):

@@ -54,7 +54,7 @@ def self_deadlock() -> DeadlockError:
     """Return the error of a statement that would wait for a transaction of the thread that it blocks."""
     return LastingDeadlockError(
         "deadlock detected: the statement needs a lock of a transaction that this thread has opened with "
-        "BEGIN or run_transaction; run it in that transaction, or end that first"
+        "BEGIN, run_transaction or another connection; run it in that transaction, or end that first"
     )
 
 

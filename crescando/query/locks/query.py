@@ -137,6 +137,12 @@ class LockingQuery(SqlPlan):
 
         context, transaction = self._context, run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
+            if (
+                transaction.home is transaction
+                and transaction.locking.is_default
+                and not transaction.is_read_only
+            ):
+                return self._run_alone(run, params)
             return self.query.run(run, params)
         transaction.check_writable()
         if not self._clauses.can_lock(transaction):
@@ -161,6 +167,21 @@ class LockingQuery(SqlPlan):
             else:
                 return self.query.run(run, params)
         return self._calls.completed(run, values, answer) if self._calls else answer
+
+    def _run_alone(self, run: StatementRun, params: Params) -> Any:
+        """Execute the query in a transaction of its own, so that it waits for or skips the locked rows."""
+        from crescando.transactions.retry import retrying, statement_mode
+
+        session = run.dispatcher
+
+        def attempt(transaction: TransactionDispatcher) -> Any:
+            try:
+                run.dispatcher = transaction
+                return self.run(run, params)
+            finally:
+                run.dispatcher = session
+
+        return retrying(session, attempt, run.left_s, statement_mode(session))
 
     def _locked_rows(
         self, source: LockInput, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues

@@ -22,6 +22,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
+from crescando.client.futures.waiting import DefaultTimeout
 from crescando.client.locks.deadlocks import for_caller
 from crescando.common.signals import refuse_blocking
 from crescando.errors import (
@@ -31,6 +32,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.expressions.binder.template import Params
+from crescando.locking.queues import Wait
 from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.execute.plans import PlanContext
@@ -51,7 +53,13 @@ from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
 from crescando.query.postgres.settings import Setting
-from crescando.query.postgres.timeouts import STATEMENT_TIMEOUT, StatementTimer, TimedHandle, timeout_of
+from crescando.query.postgres.timeouts import (
+    STATEMENT_TIMEOUT,
+    TIMEOUTS,
+    StatementTimer,
+    TimedHandle,
+    timeout_of,
+)
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
@@ -213,11 +221,21 @@ class PostgresExecutor:
         self._keep_order()
         try:
             if (use := self._lock_use) is not None and (use.blocks or use.attempts):
-                awaits_caller = partial(use.awaits_thread, get_ident())
+                awaits_caller = partial(self._awaits_thread, get_ident(), timeout_s)
                 return for_caller(awaits_caller, self._run, text, params, timeout_s, may_stream, may_write)
             return self._run(text, params, timeout_s, may_stream, may_write)
         except PostgresError as error:
             raise self._classified(error, text) from None
+
+    def _awaits_thread(self, thread: int, timeout_s: float | None, wait: Wait) -> bool:
+        """See `RUNNING.awaits_caller`. A program may wait for its other connection to provoke a timeout."""
+        if (use := self._lock_use) is None:
+            return False
+        dispatcher = self._executor.dispatcher
+        is_patient = timeout_s is None and type(dispatcher.timeout_s) is DefaultTimeout
+        if is_patient and not any(timeout_of(dispatcher, each) for each in TIMEOUTS):
+            return use.awaits_thread(thread, wait) or use.awaits_only_thread(thread, wait)
+        return use.awaits_thread(thread, wait)
 
     def _run(
         self, text: str, params: Params, timeout_s: float | None, may_stream: bool, may_write: bool
@@ -256,9 +274,8 @@ class PostgresExecutor:
         with self._classifying(text):
             command_of(text)
             sets = Parameters.of_sets(text := requoted(text), list(params_list))
-            use = self._lock_use
             n_affected: int = for_caller(
-                None if use is None else partial(use.awaits_thread, get_ident()),
+                partial(self._awaits_thread, get_ident(), timeout_s),
                 self._clock(text).run,
                 self._executor.in_transaction,
                 timeout_s,

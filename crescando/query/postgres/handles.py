@@ -146,11 +146,14 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
     _enqueue: Callable[[Submitted], StatementHandle]
     _sent: Promise[Any]
     _driven: _DrivenWrite | None = None
+    _is_cancelled: bool = False
 
     def __call__(self, sent: Promise[Any]) -> None:
         """Proceed without a waiter if the operation has failed."""
         if sent._error is not None:
-            self._after_failure().start()
+            (driven := self._after_failure()).start()
+            if self._is_cancelled:  # The application does not rely on it.
+                driven._unwatch()
 
     def _as_translated(self) -> TranslatedHandle:
         return TranslatedHandle(
@@ -194,9 +197,11 @@ class SentWrite(DelegatingHandle, Struct, eq=False):
 
     def cancel(self) -> None:
         """Cancel the write, unless it has been sent."""
+        self._is_cancelled = True
         self._current().cancel()
 
     def _abandon(self) -> None:
+        self._is_cancelled = True
         self._current()._abandon()
 
     def _name(self) -> str:

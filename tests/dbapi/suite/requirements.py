@@ -24,20 +24,21 @@ SUPPORTED = """
     supports_distinct_on regexp_match regexp_replace fetch_ties uuid_data_type
     supports_bitwise_and supports_bitwise_or supports_bitwise_xor supports_bitwise_not supports_bitwise_shift
     precision_numerics_retains_significant_digits
+    sequences comment_reflection comment_reflection_full_unicode constraint_comment_reflection
+    temp_table_names has_temp_table temporary_views reflect_table_options
+    computed_columns computed_columns_stored computed_columns_reflect_persisted
+    computed_columns_default_persisted identity_columns_standard index_reflects_included_columns
+    schema_create_delete cross_schema_fk_reflection create_temp_table_as
+    temp_table_comment_reflection window_range_non_numeric default_schema_name_switch
+    precision_numerics_many_significant_digits legacy_unconditional_json_extract
 """
 """Features that SQLAlchemy tests only on request."""
-
-MISSING = """
-    temporary_tables temp_table_reflection
-"""
-"""Features that SQLAlchemy tests by default, and the store lacks."""
 
 
 class Requirements(SuiteRequirements):
     pass
 
 
-for names, rule in ((SUPPORTED, exclusions.open), (MISSING, exclusions.closed)):
-    for name in names.split():
-        assert hasattr(SuiteRequirements, name), name
-        setattr(Requirements, name, property(lambda _, rule=rule: rule()))
+for name in SUPPORTED.split():
+    assert hasattr(SuiteRequirements, name), name
+    setattr(Requirements, name, property(lambda _: exclusions.open()))
