@@ -83,6 +83,8 @@ class CrescandoDialect(reflection.ReflectingDialect):
     supports_virtual_generated_columns = False
     # Keys are generated in the order of VALUES, so SQLAlchemy needs no sorted subquery.
     insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
+    # A page of an INSERT is then short enough for the statement cache.
+    insertmanyvalues_max_parameters = 2000
     _backslash_escapes = False
 
     def __init__(self, json_serializer: Any = None, json_deserializer: Any = None, **kw: Any) -> None:

@@ -159,6 +159,11 @@ def _is_transaction(dispatcher: Dispatcher) -> TypeGuard[TransactionDispatcher]:
     return dispatcher.is_transaction
 
 
+def _reader_for(dispatcher: Dispatcher) -> Dispatcher:
+    """Return the session instead of its transaction, if a query can skip the log there."""
+    return dispatcher.home if dispatcher.home.reads_replica and dispatcher.may_bypass() else dispatcher
+
+
 def _take_snapshot(run: StatementRun) -> None:
     """Let a transaction's first statement take its snapshot, even if it reads no stored table."""
     if (begun := run.dispatcher.begin_query()) is not None:
@@ -683,10 +688,9 @@ class Executor:
         self, plan: SqlPlan, values: Any, text: Source, params: Params, planned_for: PlannedFor | None
     ) -> Any:
         """Return the result or the handle of a query that skips the log, or None if it cannot."""
-        dispatcher = self.dispatcher
-        if not plan.may_scan or dispatcher.party is None:
+        if not plan.may_scan or self._home.party is None:
             return None
-        if (begun := begin_directly(plan, dispatcher, values)) is None:
+        if (begun := begin_directly(plan, dispatcher := _reader_for(self.dispatcher), values)) is None:
             return None
         direct, scan = begun
         if not scan._is_done:
@@ -956,10 +960,7 @@ class Executor:
     def _run_directly(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         """Execute a query without the log; return None if it needs that."""
         run.check(is_change=False)
-        session = run.dispatcher
-        if session.home.reads_replica and session.may_bypass():
-            session = session.home
-        if (begun := begin_directly(plan, session, params)) is None:
+        if (begun := begin_directly(plan, _reader_for(run.dispatcher), params)) is None:
             return None
         direct, scan = begun
         self._reading[scan] = run  # `close` waits for it, as for a read in the log.

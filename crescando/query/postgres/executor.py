@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
@@ -362,8 +363,7 @@ class PostgresExecutor:
         if executor.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
             try:
                 translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
-                started = executor.submit(source, values, translated.used, or_enqueue=False)
-                if started is not None:
+                if (started := self._start_at_once(translated, source, values)) is not None:
                     self._remember(statement.text, statement.parameters, translated, catalog)
                     return self._follow(statement, translated, started)
             except StatementError:
@@ -372,6 +372,11 @@ class PostgresExecutor:
         return executor.enqueue(
             dispatcher, lambda run: self._translating(run, statement.text, partial(start, run))
         )
+
+    def _start_at_once(self, translated: Translated, source: Source, values: Any) -> Any:
+        """Start a statement without the worker and return its handle, or None if it needs that."""
+        started = self._executor.submit(source, values, translated.used, or_enqueue=False, may_skip_log=True)
+        return Answered(self._home, started) if type(started) is Answer else started
 
     def _start_in_transaction(self, statement: Submitted) -> TransactionStatement | None:
         """Start a statement and return its handle, or None if it needs the worker."""
@@ -382,7 +387,7 @@ class PostgresExecutor:
             translated, source, values = self._bind(statement, dispatcher.catalog())
             if translated.needs_refresh or translated.calls_source:
                 return None
-            started = executor.submit(source, values, translated.used, or_enqueue=False)
+            started = self._start_at_once(translated, source, values)
         except StatementError:
             return None  # As in `_submit`.
         if started is None:
