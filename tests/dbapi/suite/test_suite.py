@@ -1,6 +1,6 @@
 """SQLAlchemy's dialect compliance suite, run by `make test-sqlalchemy`.
 
-The class below adapts the tests whose assumptions no requirement covers.
+The classes below adapt the tests whose assumptions no requirement covers.
 """
 
 import pytest
@@ -14,3 +14,8 @@ class WindowFunctionTest(suite.WindowFunctionTest):
         # These queries have no ORDER BY.
         if request.node.name in ("test_window_range", "test_window_range_numeric"):
             monkeypatch.setattr(suite.test_select, "eq_", lambda rows, expected: eq_(sorted(rows), expected))
+
+
+class ServerSideCursorsTest(suite.ServerSideCursorsTest):
+    def _is_server_side(self, cursor):
+        return cursor._may_stream  # The suite knows only the cursors of its own drivers.
