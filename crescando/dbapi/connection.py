@@ -215,7 +215,13 @@ class Connection:
     def close(self) -> None:
         """Roll back and close. Any later call, including this one, raises `InterfaceError`."""
         try:
-            self.rollback()
+            if self._is_closed:
+                self._check()
+            # The session stays in the ended transaction. Otherwise, a statement that a cancelled task has
+            # left in a thread could still start, and would commit by itself.
+            if (transaction := self._core.transaction) is not None and not self.closed:
+                with translated():
+                    transaction.rollback()
         finally:
             self._is_closed = True
             if self._finalizer.detach():

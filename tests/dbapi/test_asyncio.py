@@ -1,6 +1,7 @@
 """The dialect under ``create_async_engine``."""
 
 import asyncio
+import threading
 import uuid
 
 import pytest
@@ -10,7 +11,9 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import crescando
 from crescando import dbapi
+from crescando.dbapi import connection as driver
 from crescando.engine import paging
+from crescando.query.postgres.executor import PostgresExecutor
 
 
 class Base(orm.DeclarativeBase):
@@ -74,6 +77,39 @@ def test_a_cancelled_write_has_no_effect_and_keeps_no_lock(store, level, is_many
 
     run(store, test)
     assert store.sql("SELECT n FROM counters").rows() == [(2,)]
+
+
+def test_a_cancelled_batch_that_starts_after_the_rollback_has_no_effect(store, monkeypatch):
+    entered, rolled_back, ended = threading.Event(), threading.Event(), threading.Event()
+    run_many, release = PostgresExecutor.run_many, driver._release
+
+    def run_late(*args):
+        entered.set()
+        rolled_back.wait(60)
+        try:
+            return run_many(*args)
+        finally:
+            ended.set()
+
+    def release_late(*args):
+        rolled_back.set()
+        ended.wait(60)
+        release(*args)
+
+    async def write(engine):
+        async with engine.begin() as connection:
+            await connection.execute(sa.text("UPDATE counters SET n = n + :step"), [{"step": 1}] * 2)
+
+    async def test(engine):
+        monkeypatch.setattr(PostgresExecutor, "run_many", run_late)
+        monkeypatch.setattr(driver, "_release", release_late)
+        task = asyncio.create_task(write(engine))
+        await asyncio.to_thread(entered.wait, 60)
+        task.cancel()
+        await asyncio.wait([task])
+
+    run(store, test)
+    assert store.sql("SELECT n FROM counters").rows() == [(0,)]
 
 
 def test_errors_savepoints_and_batches(store):
