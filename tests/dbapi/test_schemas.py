@@ -70,6 +70,31 @@ def test_constraints_are_only_recorded_on_request(recording, enforcing, store):
     assert set(store.table("t").schema.constraints) == before
 
 
+@pytest.mark.parametrize(
+    "constraint",
+    [
+        lambda **kw: sa.UniqueConstraint("a", **kw),
+        lambda **kw: sa.Index("distinct_a", "a", unique=True, **kw),
+        lambda **kw: sa.CheckConstraint("a > 0", **kw),
+        lambda **kw: sa.ForeignKeyConstraint(["a"], ["t.id"], **kw),
+    ],
+)
+def test_a_write_is_refused_while_a_constraint_of_its_model_is_only_recorded(enforcing, store, constraint):
+    accepting = table(sa.Column("a", sa.Integer), constraint(crescando_enforced=False))
+    t = table(sa.Column("a", sa.Integer), constraint())
+    accepting.create(enforcing)
+    with enforcing.begin() as connection:
+        for statement in (t.insert(), t.update().values(a=1), t.delete()):
+            with pytest.raises(sa.exc.ProgrammingError, match=r"not enforced.*run: crescando convert"):
+                connection.execute(statement)
+        for other in (accepting, sa.Table("t", sa.MetaData(), autoload_with=connection)):
+            connection.execute(other.insert())
+        assert len(connection.execute(t.select()).all()) == 2
+        [stored] = store.table("t").schema.constraints
+        connection.exec_driver_sql(f"ALTER TABLE t ALTER CONSTRAINT {stored.name} ENFORCED")
+        connection.execute(t.insert())
+
+
 def test_a_constraint_can_override_the_url(recording, store):
     table(
         sa.Column("a", sa.Integer),
@@ -140,7 +165,7 @@ def test_reflected_expressions_can_be_declared_again(enforcing, store):
         reflected.drop(connection)
         reflected.create(connection)
         assert connection.execute(reflected.insert().values(a=1).returning(reflected)).one() == (1, "x", 1.5)
-        with pytest.raises(sa.exc.IntegrityError):
+        with pytest.raises(sa.exc.IntegrityError), connection.begin_nested():
             connection.execute(reflected.insert().values(a=2))
 
 
