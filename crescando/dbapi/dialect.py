@@ -12,6 +12,7 @@ from typing import Any
 
 from sqlalchemy import URL, CheckConstraint, Engine, ForeignKeyConstraint, Index, UniqueConstraint, event, exc
 from sqlalchemy.dialects.postgresql.base import PGExecutionContext
+from sqlalchemy.schema import DropTable
 from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from sqlalchemy.types import NullType
 from sqlalchemy.util import asbool
@@ -24,6 +25,9 @@ _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
     **dict.fromkeys(("timeout_s", "connect_s"), float),
 }
+
+_HAS_DROPPED, _FAILURE = "crescando_has_dropped", "crescando_failure"
+"""The keys in a connection's ``info`` by which `CrescandoDialect.do_commit` protects a dropped table."""
 
 
 class _Name:
@@ -49,6 +53,11 @@ class ExecutionContext(PGExecutionContext):
         if oids := self.cursor._oids:  # The type codes of JSON and UUIDs would be those of strings.
             described = zip(self.cursor.description, oids, strict=True)
             self.cursor.description = tuple(each._replace(type_code=oid) for each, oid in described)
+
+    def handle_dbapi_exception(self, e: BaseException) -> None:
+        info = self._dbapi_connection.info
+        if info.get(_HAS_DROPPED) and isinstance(e, dbapi.Error):
+            info[_FAILURE] = type(e)(f"the transaction has been rolled back: {e}", sqlstate=e.sqlstate)
 
     def get_result_processor(self, type_: Any, colname: str, coltype: Any) -> Any:
         if isinstance(type_, NullType) and isinstance(coltype, int):
@@ -175,6 +184,8 @@ class CrescandoDialect(reflection.ReflectingDialect):
         legacy_columns.check(context)
         if context is not None and context.isddl:
             context.compiled.run(cursor, statement)
+            if isinstance(context.compiled.statement, DropTable):
+                context._dbapi_connection.info[_HAS_DROPPED] = cursor.connection.in_transaction
         else:
             cursor.execute(statement, parameters)
 
@@ -184,6 +195,20 @@ class CrescandoDialect(reflection.ReflectingDialect):
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
         self.do_execute(cursor, statement, (), context)
+
+    def do_begin(self, dbapi_connection: Any) -> None:
+        dbapi_connection.info[_HAS_DROPPED] = dbapi_connection.info[_FAILURE] = None
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        super().do_rollback_to_savepoint(connection, name)
+        connection.info[_FAILURE] = None
+
+    def do_commit(self, dbapi_connection: Any) -> None:
+        # pandas commits even after a failure, and relies on PostgreSQL to restore the table that it replaces.
+        if failure := dbapi_connection.info.pop(_FAILURE, None):
+            dbapi_connection.rollback()
+            raise failure
+        dbapi_connection.commit()
 
     def get_isolation_level_values(self, dbapi_conn: Any) -> Any:
         return ("SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")

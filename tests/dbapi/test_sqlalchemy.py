@@ -392,6 +392,19 @@ def test_orm_conflict(session, store):
     assert session.get(Shelf, 1).label == "Z"
 
 
+def test_a_failed_replacement_by_pandas_keeps_the_old_rows(engine):
+    pd.DataFrame({"a": [1]}).to_sql("t", engine, index=False)
+    with pytest.raises(sa.exc.DataError, match="out of range"):
+        pd.DataFrame({"a": [2, 2**40]}).to_sql("t", engine, if_exists="replace", dtype={"a": sa.Integer})
+    assert pd.read_sql("t", engine).to_dict("list") == {"a": [1]}
+
+    with engine.begin() as connection:
+        sa.Table("t", sa.MetaData()).drop(connection)
+        with pytest.raises(sa.exc.DataError), connection.begin_nested():
+            connection.exec_driver_sql("SELECT 1 / 0")
+    assert not sa.inspect(engine).has_table("t")
+
+
 @pytest.mark.parametrize("options", [{}, {"method": "multi", "chunksize": 2}])
 def test_pandas(engine, options):
     times = pd.to_datetime(["2024-01-02 03:04", None, "1999-12-31 00:00"])
