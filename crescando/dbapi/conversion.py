@@ -62,6 +62,8 @@ class Conversion(NamedTuple):
                 return (kind.precision, kind.scale) == (18, 3)
             case "interval":
                 return kind is DataType.TIMESTAMP_NTZ
+            case "uuid" if column.type is DataType.BYTES:  # As SQLAlchemy-Utils' UUIDType stored it.
+                return True
         return kind is DataType.STRING and not (column.is_normalised and "char" not in column.declared)
 
     def __str__(self) -> str:
@@ -156,19 +158,21 @@ def _convert_table(
         if target == "time":
             _refuse_zones(connection, name, own)
         if target != "interval[]":  # Unlike ALTER TABLE, a query names the invalid value.
-            connection.execute(f"SELECT count({_converted(own, target)}) FROM {name}")
+            connection.execute(f"SELECT count({_converted(own, column, target)}) FROM {name}")
         if column.default:
             connection.execute(f"ALTER TABLE {name} {alter} DROP DEFAULT")
         if target == "interval[]":
             _spell_intervals(connection, name, own)
-        actions.append(f"{alter} TYPE {target} USING {_converted(own, target)}")
+        actions.append(f"{alter} TYPE {target} USING {_converted(own, column, target)}")
         if column.default:
             default = f"({definitions.default(table, column)})"
-            actions.append(f"{alter} SET DEFAULT {_converted(default, target)}")
+            actions.append(f"{alter} SET DEFAULT {_converted(default, column, target)}")
     connection.execute(f"ALTER TABLE {name} {', '.join(actions)}")
 
 
-def _converted(value: str, target: str) -> str:
+def _converted(value: str, column: ColumnDef, target: str) -> str:
+    if column.type is DataType.BYTES:
+        return f"encode({value}, 'hex')::uuid"
     if target == "interval":
         return f"({value} - {_EPOCH})"
     if target == "numeric":

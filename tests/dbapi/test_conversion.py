@@ -146,6 +146,18 @@ def test_a_value_that_cannot_be_converted_changes_nothing(folder, capsys, change
     assert snapshot(folder) == before
 
 
+def test_a_uuid_that_was_stored_as_bytes_is_converted(tmp_path):
+    with crescando.open(tmp_path / "db") as store:
+        store.sql("CREATE TABLE t (id bytea PRIMARY KEY)")
+        store.sql("INSERT INTO t VALUES (?)", [KEY.bytes])
+    query = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Uuid)).select().filter_by(id=KEY)
+    with connected(tmp_path / "db") as connection:
+        command = command_of(connection, query)
+    assert main(command) == 0
+    with connected(tmp_path / "db") as connection:
+        assert connection.scalar(query) == KEY
+
+
 def test_a_key_is_converted_with_the_columns_that_reference_it(folder, capsys):
     assert main(["convert", "--db", str(folder), "sites.id=uuid"]) == 0
     assert "converted visits.site=uuid" in capsys.readouterr().out
