@@ -19,7 +19,6 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
