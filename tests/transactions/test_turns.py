@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
+from crescando import dbapi
 from crescando.certificates import Authority
 from crescando.client.execution import turns
 from crescando.client.locks.table import LockTable
@@ -348,3 +349,22 @@ def test_a_forgotten_turn_ends_by_itself(pair, monkeypatch):
         turns.Turn(second._dispatcher).take(["parent"])
     update_all(first)
     assert first.sql("SELECT max(n) FROM parent").rows() == [(2,)]
+
+
+def test_repeated_ddl_does_not_wait_for_the_turn_of_a_writer_that_waits_for_its_lock(pair):
+    store, _ = pair
+
+    def increment():
+        with dbapi.connect(store, timeout_s=30) as connection:
+            for _ in range(20):
+                connection.execute("UPDATE parent SET n = n + 1 WHERE id = 1")
+                connection.commit()
+
+    with ThreadPoolExecutor(4) as pool, dbapi.connect(store, timeout_s=30) as connection:
+        writers = [pool.submit(increment) for _ in range(4)]
+        for change in ("ADD extra INT DEFAULT 1", "ALTER extra TYPE BIGINT", "DROP extra") * 4:
+            connection.execute(f"ALTER TABLE parent {change}")
+            connection.commit()
+        for each in writers:
+            each.result()
+    assert store.sql("SELECT n FROM parent WHERE id = 1").rows() == [(80,)]

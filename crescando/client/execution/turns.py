@@ -14,6 +14,8 @@ For example, session A repeats a large update of a parent table, while B inserts
 Invariants:
 
 - A session with a turn does not wait for those of others, which have been overtaken as it has.
+- No session waits for turns while its client has a request queued for the table's lock. That request can be
+  the retry itself, which would then wait for the session until its turn expires.
 - A turn ends after `TURN_S`, or after as long as its retry has already taken. It therefore causes no
   deadlock, and successive turns become long enough for any attempt.
 """
@@ -111,6 +113,8 @@ class Turn:
     def _await_turns_at(self, table: TableSchema) -> Steps[None]:
         locks, backend = LockTable.of(self._session), self._session.backend
         for n in count(1):
+            if any(each.table == table.shared_id for each in locks.queues.table_waits.copy()):
+                return
             locker = Locker(locks, LockSettings(timeout_s=n * RECHECK_S))
             with closing(locker), suppress(LockNotAvailableError, ConflictError):
                 yield from locker.acquire(_name_of(table), LockStrength.UPDATE)
