@@ -147,6 +147,11 @@ def web(output: Any) -> Figures:
     return found
 
 
+def orm(output: Any) -> Figures:
+    """By operation and database."""
+    return {_name(label): by_database for label, by_database in output["ms"].items()}
+
+
 def clusters(output: Any) -> Figures:
     """By nodes and replicas."""
     found: Figures = {}

@@ -55,6 +55,7 @@ RUNS = {
     "changes": Run("changes", "", figures.unchanged, "changes.png"),
     "loading": Run("loading", "", figures.unchanged),
     "web": Run("web", "", figures.web),
+    "orm": Run("orm", "", figures.orm),
     "by_tenant": Run("clusters", "tenants --stages 3", figures.clusters),
     "by_id": Run("clusters", "tenants --stages 3 --partition-by id", figures.clusters),
     "partitions": Run("partitions", "", figures.unchanged),

@@ -62,7 +62,8 @@ class TypeCompiler(PGTypeCompiler):
         return str(super().visit_ARRAY(type_, **kw))
 
     visit_BINARY = visit_VARBINARY = visit_BLOB = PGTypeCompiler.visit_BYTEA  # noqa: N815
-    visit_NCHAR, visit_NVARCHAR = PGTypeCompiler.visit_CHAR, PGTypeCompiler.visit_VARCHAR  # noqa: N815
+    visit_NCHAR = PGTypeCompiler.visit_CHAR  # type: ignore[assignment]  # noqa: N815
+    visit_NVARCHAR = PGTypeCompiler.visit_VARCHAR  # noqa: N815
     visit_CLOB = PGTypeCompiler.visit_TEXT  # noqa: N815
     visit_DATETIME = PGTypeCompiler.visit_TIMESTAMP  # noqa: N815
     visit_DOUBLE = PGTypeCompiler.visit_DOUBLE_PRECISION  # type: ignore[assignment]  # noqa: N815

@@ -32,6 +32,7 @@ from crescando.errors import (
     ReadFailedError,
     ReadLostError,
     StatementError,
+    TransactionTooLargeError,
 )
 from crescando.memory.pool import POOL
 from crescando.query.execute.select import TableQuery
@@ -376,8 +377,8 @@ def test_a_transaction_counts_many_rows_before_it_fetches_them(embedded, monkeyp
     monkeypatch.setattr(write_paths, "CHANGED_MAX", len(ROWS) - 1)
     monkeypatch.setattr(overlay.Overlay, "_rows_of", None)
     monkeypatch.setattr(ForkedChange, "require_support", Mock(side_effect=UnmergeableError))
-    with dbapi.connect(embedded) as connection, pytest.raises(dbapi.OperationalError, match="at most"):
-        connection.cursor().execute(update)
+    with embedded.begin() as transaction, pytest.raises(TransactionTooLargeError, match="at most"):
+        transaction.sql(update)
 
 
 @pytest.mark.parametrize("sql", QUERIES)
