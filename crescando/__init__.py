@@ -49,7 +49,6 @@ from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Any
 
 from crescando import errors
-from crescando._moved import old_names
 
 if TYPE_CHECKING:
     from crescando.backups.backup import backup, restore
@@ -217,9 +216,6 @@ def _import(module: str) -> Any:
 
 
 def __getattr__(name: str) -> Any:
-    if not name.startswith("_"):
-        # Programs may reach the modules behind a store as attributes, without importing them.
-        _import("session.store")
     if name in _HOMES:
         found = getattr(_import(_HOMES[name]), name)
     elif name in _MODULES:
@@ -227,7 +223,7 @@ def __getattr__(name: str) -> Any:
     elif name.isidentifier() and not name.startswith("_") and PathFinder.find_spec(name, __path__):
         found = import_module(f"{__name__}.{name}")
     else:
-        return old_names(__name__)(name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     globals()[name] = found
     return found
 

@@ -16,7 +16,6 @@ from functools import partial
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
-from crescando.common.arguments import former_arguments
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, Mutex
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
@@ -225,7 +224,6 @@ class EventLog:
         return None
 
 
-@former_arguments(desk="dispatcher", chronicle="event_log")
 class EventStream:
     """An iterator over cluster events in log order, for ``for`` and ``async for``.
 

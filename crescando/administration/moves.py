@@ -18,7 +18,6 @@ from crescando.administration.requests import ChangeRequest
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
-from crescando.common.arguments import former_arguments
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
@@ -83,7 +82,6 @@ class Moved:
         return f"{describe(self.transformation)}; done in {self.took_s:.1f} s"
 
 
-@former_arguments(desk="dispatcher")
 class Move(ControlHandle[Moved]):
     """A ring change in progress, returned by ``expand``, ``contract``, ``replace`` and ``rebalance``.
 

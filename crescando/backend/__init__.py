@@ -12,7 +12,3 @@ Entry point: `loop_backend.LoopBackend`. Its methods are grouped by job, one bas
 
 `queue` passes submissions to the loop's thread, and `reconnecting` adds reconnection for remote sessions.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

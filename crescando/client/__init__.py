@@ -4,7 +4,3 @@ Entry point: `table.Table`.
 Reading order: table, prepared, write_batch. A call then passes through `crescando.expressions`
 and execution.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

@@ -21,7 +21,6 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
-from crescando.common.arguments import former_arguments
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
 from crescando.engine.functions import plugins
@@ -158,7 +157,6 @@ class _CurrentPlan[H: ReadHandle[Any] | WriteHandle](msgspec.Struct, frozen=True
     handle: Callable[[OperationFuture], H]
 
 
-@former_arguments(desk="dispatcher")
 class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
     """A reusable statement, returned by the ``prepare_*`` methods of `Table`.
 

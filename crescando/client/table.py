@@ -39,7 +39,6 @@ from crescando.client.prepared import (
     copied,
     submit_once,
 )
-from crescando.common.arguments import former_arguments
 from crescando.common.threads import Future
 from crescando.engine.functions import plugins
 from crescando.engine.statement.shape import Kind
@@ -78,7 +77,6 @@ PreparedRead = PreparedStatement[ReadHandle[Answer]]
 PreparedWrite = PreparedStatement[WriteHandle]
 
 
-@former_arguments(desk="dispatcher")
 class Table:
     """A table, returned by `Session.table` and `Session.create_table`.
 

@@ -3,10 +3,3 @@
 Entry point: `embedded.open` and `remote.connect`.
 Reading order: embedded, local_sessions, router_group, standbys, closing, fork_server, remote, served, shared.
 """
-
-from crescando._moved import old_names
-from crescando.cluster.embedded import Cluster, open
-
-__all__ = ["Cluster", "open"]
-
-__getattr__ = old_names(__name__)

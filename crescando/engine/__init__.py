@@ -7,7 +7,6 @@ Reading order: statement, functions, base, plugin, validate, plan, then kv (the 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from crescando._moved import old_names
 from crescando.engine import functions as functions
 from crescando.engine.base import (
     AccessPath,
@@ -86,11 +85,9 @@ __all__ = [
     "singles",
 ]
 
-_old_name = old_names(__name__)
-
 
 def __getattr__(name: str) -> Any:
     # Imported lazily, because clients use this package but need no engine implementation.
     if module := {"KvEngine": "engine", "RowStore": "rows"}.get(name):
         return getattr(import_module(f"crescando.engine.kv.{module}"), name)
-    return _old_name(name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

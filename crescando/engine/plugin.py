@@ -14,7 +14,6 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from crescando._moved import implemented_name
 from crescando.engine.base import (
     BasicEngine,
     BulkLoad,
@@ -55,7 +54,7 @@ _RETURN_HANDLES = frozenset({"image", "pin", "pin_staged", "read"})
 def missing_methods(engine: object, contract: type) -> list[str]:
     """Return the methods of a protocol that an engine lacks or has set to None."""
     names = (name for name in vars(contract) if name[0] != "_")
-    return [name for name in names if not callable(getattr(engine, implemented_name(engine, name), None))]
+    return [name for name in names if not callable(getattr(engine, name, None))]
 
 
 def capabilities(engine: object) -> frozenset[str]:
@@ -116,7 +115,7 @@ class _PluginProxy:
         self._plugin = plugin
 
     def __getattr__(self, name: str) -> Any:
-        member = getattr(self._inner, implemented_name(self._inner, name))
+        member = getattr(self._inner, name)
         return partial(self._call, name) if callable(member) else member
 
     def _call(self, name: str, *arguments: Any) -> Any:
@@ -126,7 +125,7 @@ class _PluginProxy:
             refused = [_refused(each, "unsupported", NO_JOINS) for each in arguments[0] if is_join(each)]
             return [*(self._call(name, others, *arguments[1:]) if others else ()), *refused]
         try:
-            result = getattr(self._inner, implemented_name(self._inner, name))(*arguments)
+            result = getattr(self._inner, name)(*arguments)
         except Exception as error:
             if name == "read" and isinstance(error, StatementError):
                 raise

@@ -5,7 +5,3 @@ Entry point: `server.node.Node`.
 Reading order: clusterfile, discovery, then the subpackages server, launch, monitor and recovery. `launch`
 imports `server`, which imports `monitor` and `recovery`; all of them use the modules at this level.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

@@ -17,7 +17,6 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from crescando.common.arguments import former_arguments
 from crescando.common.paths import local_path
 from crescando.common.text import utf8_text
 from crescando.composition.assembly import InitialProcesses
@@ -130,7 +129,6 @@ class NodeEntry:
         return None
 
 
-@former_arguments(seats="entries")
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
     """A parsed cluster file.

@@ -17,7 +17,3 @@ Avoid reference cycles in plans, because full garbage collections are rare. To a
    contain it, print it in `sql.printer` and `sql.postgres.deparse`.
 6. Add statements to ``plugins/postgres/tests/postgres_cases.py``.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

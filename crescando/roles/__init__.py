@@ -3,7 +3,3 @@
 Entry point: `client`, `storage` and `supervisor`.
 Reading order: limits, membership, then each role; the router is in crescando.routing.ecast.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

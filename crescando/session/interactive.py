@@ -14,7 +14,6 @@ from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
-from crescando.common.arguments import former_arguments
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
@@ -23,7 +22,6 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import finish, finish_async
 
 
-@former_arguments(desk="dispatcher")
 class SerializableTransaction:
     """Reads and writes that commit together or not at all; see `Session.run_transaction` and `Session.begin`.
 

@@ -44,12 +44,13 @@ from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.protocol.vacuum import VacuumReply, VacuumRequest
+from crescando.routing import events as happenings
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.ecast.messages import ConfigRequest
 from crescando.routing.ecast.snapshot import take_snapshot
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster
-from crescando.routing.rubberband import Copy, Expand, MessageId, Suspect, happenings
+from crescando.routing.rubberband import Copy, Expand, MessageId, Suspect
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, LoadId, ProcessId
 from tests.routing.ecast.parties import CLIENT, OTHER, S0, S1, U0, batch, configure, of, point, read, write

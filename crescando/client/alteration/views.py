@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crescando._moved import old_names
 from crescando.schema import TableSchema
-
-__getattr__ = old_names(__name__)
 
 
 def views_on(tables: Iterable[TableSchema], name: str) -> list[TableSchema]:

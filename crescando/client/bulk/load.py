@@ -53,7 +53,6 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, result_steps
-from crescando.common.arguments import former_arguments
 from crescando.common.threads import Future, Mutex
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
@@ -119,7 +118,6 @@ class _Commit:
         return sum(n_rows for *_, n_rows in self.winners)
 
 
-@former_arguments(desk="dispatcher", lock="locked_version")
 class Load:
     """An atomic bulk load, returned by `Session.begin_load`.
 

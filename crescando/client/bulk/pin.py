@@ -26,7 +26,6 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import Deadline, checked_timeout, result_steps, wait
-from crescando.common.arguments import former_arguments
 from crescando.common.clock import time
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future
@@ -80,7 +79,6 @@ TABLE_DROPPED = "table was dropped"
 """The start of the routers' refusal of a table id that no longer exists."""
 
 
-@former_arguments(desk="dispatcher")
 class Pinned:
     """A pin's ticket, parts and lease. The public `crescando.Pinned` adds queries."""
 

@@ -30,7 +30,6 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.execution.partitioners import require_unstored
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
-from crescando.common.arguments import former_arguments
 from crescando.engine.statement.load_steps import ATTEMPT_MAX
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape
@@ -63,7 +62,6 @@ KEEP_ALIVE_S = 1.0
 INTERRUPTED = "it was interrupted while sending rows"
 
 
-@former_arguments(desk="dispatcher")
 class StagedPart:
     """One attempt to stage a partition of a load, returned by `Session.stage`.
 

@@ -34,7 +34,6 @@ from crescando.client.futures.waiting import (
     wait,
     wait_async,
 )
-from crescando.common.arguments import former_arguments
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.common.threads import Future
 from crescando.engine.statement.shape import Returned
@@ -173,7 +172,6 @@ class _Handle[T]:
         return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'in flight'}>"
 
 
-@former_arguments(desk="dispatcher")
 class ControlHandle(_Handle[T]):
     """A pending catalog or control request. Call `result` or await the handle."""
 

@@ -10,7 +10,6 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.feeds.subscription import ChangeBatch, Subscription
 from crescando.client.feeds.tap import Tap
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
-from crescando.common.arguments import former_arguments
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.errors import DeadlineError, StatementError
 from crescando.protocol.requests import Request
@@ -19,7 +18,6 @@ from crescando.schema import TableSchema
 RETAIN_S_MIN, RETAIN_S_MAX = 1.0, 7 * 86_400.0
 
 
-@former_arguments(desk="dispatcher")
 class Feed:
     """The rows that match a predicate and then their changes, returned by `Table.subscribe`.
 

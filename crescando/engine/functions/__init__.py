@@ -6,11 +6,8 @@ Entry point: `FUNCTIONS`.
 Reading order: registry, strings, numbers, datetimes, vectors, stored.
 """
 
-from crescando._moved import old_names
 from crescando.engine.functions.registry import FUNCTIONS, GROWING, NAMES, OVERLOADS, Function, Signature
 from crescando.engine.functions.registry import SeriesSize as SeriesSize
 from crescando.engine.statement.functions import Cause
 
 __all__ = ["FUNCTIONS", "GROWING", "NAMES", "OVERLOADS", "Cause", "Function", "Signature"]
-
-__getattr__ = old_names(__name__)

@@ -8,13 +8,6 @@ Entry point: `KvEngine`.
 Reading order: engine, table, rows, and then `engine.scalar`.
 """
 
-from typing import TYPE_CHECKING
-
 from crescando.engine.kv.engine import KvEngine
-
-if not TYPE_CHECKING:
-    from crescando._moved import old_names
-
-    __getattr__ = old_names(__name__)
 
 __all__ = ["KvEngine"]

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from crescando._moved import OldEngineMethods
 from crescando.engine.base import (
     AccessPath,
     Cancelled,
@@ -63,7 +62,7 @@ _COUNTERS = (
 )
 
 
-class KvEngine(OldEngineMethods):
+class KvEngine:
     """The reference implementation of `Engine`, with one Python dict per table.
 
     Parameters

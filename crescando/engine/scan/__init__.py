@@ -14,9 +14,6 @@ caches the plans of all executors.
 `bulk` implements bulk loads, range snapshots and pins.
 """
 
-from crescando._moved import old_names
 from crescando.engine.scan.engine import ScanEngine
 
 __all__ = ["ScanEngine"]
-
-__getattr__ = old_names(__name__)

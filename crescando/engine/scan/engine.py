@@ -31,7 +31,6 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando._moved import OldEngineMethods
 from crescando.common.segment_format import Layout
 from crescando.engine import kernels
 from crescando.engine.atomic_writes import Trial, as_executed, rejections_of
@@ -177,7 +176,7 @@ _COUNTERS = (
 )
 
 
-class ScanEngine(OldEngineMethods):
+class ScanEngine:
     """The shared-scan implementation of `Engine`.
 
     The parameters affect only performance, never results.

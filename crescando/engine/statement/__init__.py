@@ -4,9 +4,6 @@ Entry point: `shape.Shape`.
 Reading order: shape, functions, operations, partition, ranges, owned_ranges, load_steps.
 """
 
-from crescando._moved import old_names
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 
 __all__ = ["Column", "Kind", "Operation", "Shape"]
-
-__getattr__ = old_names(__name__)

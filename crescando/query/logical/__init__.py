@@ -3,7 +3,3 @@
 `plan` has the operators of queries, and `writes` and `locks` the others. `walk`, `copying` and `building`
 traverse and assemble plans, and `features` lets a rule list the operators that it accepts.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

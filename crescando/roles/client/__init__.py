@@ -3,7 +3,3 @@
 Entry point: `core.Client`.
 Reading order: core, queue, tracking, outcomes, liveness, reads.
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

@@ -2,19 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from crescando.errors import RemoteProtocolError
 from crescando.routing.control import ControlMessage
 from crescando.routing.control import Reconfigure as Reconfigure
-
-if not TYPE_CHECKING:
-    from crescando._moved import old_names
-
-    __getattr__ = old_names(__name__)
-
 
 ConfigMessage = ControlMessage | Reconfigure
 

@@ -4,7 +4,3 @@
 `scheduler` collects statements, and `rounds` sends them as one batch, with the `copies` of tables that
 storage processes lack. A statement that does not fit, or that fails, is cut instead (`cut.shared_join`).
 """
-
-from crescando._moved import old_names
-
-__getattr__ = old_names(__name__)

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 import crescando
-from crescando.cluster import ClusterSpec
 from crescando.engine.scan.joins import reads
 from crescando.engine.scan.programs.joins import Scanned
 from crescando.errors import (
@@ -21,6 +20,7 @@ from crescando.errors import (
 )
 from crescando.query import executor
 from crescando.query.execute.joins import copies, scheduler, statistics
+from crescando.spec import ClusterSpec
 from tests.scale import full_only, scaled
 from tests.sql import joins
 from tests.sql.paths import duckdb_runs, in_duckdb
