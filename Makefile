@@ -133,7 +133,7 @@ quick: $(READY) ## Run only the unit tests
 	$(PYTEST) -m "not slow and not simulation and not differential and not spark"
 
 OLDEST_TESTS ?= tests/client tests/cli tests/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
-	tests/engine/kernels tests/engine/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
+	tests/compute/kernels tests/compute/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
 	tests/durability/test_reopen.py tests/durability/test_damage.py tests/catalog $(wildcard tests/transactions/test_row_*.py)
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
@@ -152,7 +152,7 @@ test-wheels: $(BIN)/uv ## Test each plug-in installed from its wheel beside cres
 	PYTHONPATH=$(abspath build/wheels/helpers) CRESCANDO_KERNELS=numpy \
 		build/wheels/venv/bin/pytest -q -n 2 $(addsuffix tests,$(PLUGINS))
 
-KERNEL_TESTS := tests/engine/kernels tests/engine/columns tests/engine/scan/programs tests/engine/test_platform_wheel.py
+KERNEL_TESTS := tests/compute/kernels tests/compute/columns tests/engine/scan/programs tests/engine/test_platform_wheel.py
 test-platform-wheel: wheels ## Test the platform wheel of PYTHON in a new environment, without numba or a cache
 	$(PYTHON) -m venv --clear $(WHEEL_ENV)/user
 	@# The newest wheel is the one that was just built.

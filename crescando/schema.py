@@ -1,7 +1,7 @@
 """Table schemas: types, columns, keys and partitioning.
 
 Schemas are immutable and encode canonically, because they are replicated in the catalog. The partition
-functions are implemented in ``crescando.engine.statement.partition``.
+functions are implemented in ``crescando.compute.statement.partition``.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ from crescando import schema
 from crescando.catalog import jobs, names, user_types
 from crescando.client.bulk import tickets
 from crescando.client.execution import write_sizes
+from crescando.compute.statement import functions, relations, shape
 from crescando.engine import preparing, validate
-from crescando.engine.statement import functions, relations, shape
 from crescando.expressions import expression, parser
 from crescando.protocol import pins
 from crescando.query.bind import expansion, translate

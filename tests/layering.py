@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import PurePosixPath
 
-CORES = ("consensus", "routing", "locking", "engine", "transport.framing", "transport.codec")
+CORES = ("consensus", "routing", "locking", "engine", "compute", "transport.framing", "transport.codec")
 """Pure: same inputs, same outputs."""
 
 CLOCKS = frozenset({"time"})
@@ -22,7 +22,7 @@ MACHINE = frozenset(
 )
 CHANCE = frozenset({"secrets", "uuid"})
 IMPURE_MODULES = CLOCKS | NETWORK | PARALLEL | MACHINE | CHANCE
-ADDRESSING = "crescando/engine/kernels/program_columns.py", "ctypes"
+ADDRESSING = "crescando/compute/kernels/program_columns.py", "ctypes"
 """The NumPy kernel of programs views the engine's own arrays by their addresses, as the compiled one does."""
 CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "marshal", "pickle", "shelve"})
 SPARK_PLANNING = "crescando/spark/pushdown/planner.py", "pickle"

@@ -15,7 +15,7 @@ SINGLE_THREADED = ("crescando.cli.", "crescando.testing.")
 
 REGISTER_BETWEEN_LINES = """
 import itertools, sys
-from crescando.engine.functions import registry
+from crescando.compute.functions import registry
 
 numbers = itertools.count()
 
@@ -27,7 +27,7 @@ def register_another(frame, event, argument):
     return register_another
 
 sys.settrace(register_another)
-import crescando.engine.functions.built_in
+import crescando.compute.functions.built_in
 print(next(numbers))
 """
 

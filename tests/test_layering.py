@@ -103,7 +103,7 @@ PLANTED_IMPORTS = [
     ("query/logical/__init__", "crescando.query.cut"),
     ("query/execute/merging", "crescando.query.execute.joins"),
     ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
-    ("engine/columns/dtypes", "crescando.engine.statement.shape"),
+    ("engine/columns/dtypes", "crescando.compute.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),
     ("engine/scan/programs/binding", "crescando.engine.scan.programs.reuse.kept"),
     ("client/data/answer", "crescando.client.table"),

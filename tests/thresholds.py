@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 from crescando import warming
-from crescando.engine.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
+from crescando.compute.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
 from crescando.engine.scan.programs.reuse.changes import ZoneChanges
 from crescando.engine.scan.programs.states import StateVersion
 from crescando.testing.harness.imports import import_all

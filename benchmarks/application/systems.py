@@ -22,7 +22,7 @@ import crescando
 from benchmarks.application.workloads import FOUR_INDEXES, MIX, OUTPUT, WORKLOADS, Call, Statement, flights
 from benchmarks.reuse import no_reuse_setting, without_reuse
 from crescando import agg
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.warming import warm_kernels
 
 Outcomes = list[tuple[Any, float]]

@@ -25,12 +25,12 @@ from crescando.client.data.arrow import arrow_table
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.operations import Entry, Operations
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.base import Results, Rows
-from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.plan import make_plan
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.expressions.binder.arguments import read_template, update_template
 from crescando.expressions.binder.template import bind_template
 from crescando.expressions.values.columns import string_column

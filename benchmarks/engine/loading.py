@@ -24,7 +24,7 @@ from benchmarks.engine.plan import Stock
 from benchmarks.report import ROOT
 from benchmarks.tickets.generate import tickets, value_bytes
 from benchmarks.verdicts import Goal, Outcome, judge
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.warming import VARIABLE, warm_kernels
 
 PIECE_ROWS = 1 << 18

@@ -20,7 +20,7 @@ from benchmarks.report import progress
 from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import Draw
 from benchmarks.verdicts import Goal, Outcome, judge, spread
-from crescando.engine.statement.operations import Operations
+from crescando.compute.statement.operations import Operations
 
 LARGE_ROWS = 6_000_000
 ARCS = 3

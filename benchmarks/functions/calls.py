@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Overload
+from crescando.compute.functions.registry import IMPLICIT, OVERLOADS, Overload
 
 
 class Call(NamedTuple):

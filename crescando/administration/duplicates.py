@@ -15,8 +15,8 @@ import numpy as np
 from crescando.client.bulk.pin import Pinned, read_pinned
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import Deadline
+from crescando.compute.statement.shape import Column
 from crescando.engine.row_hashes import U64, hash_columns
-from crescando.engine.statement.shape import Column
 from crescando.errors import DeadlineError
 from crescando.expressions.expression import col
 

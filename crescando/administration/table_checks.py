@@ -13,7 +13,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline, result_steps, wait
 from crescando.client.table import Table
 from crescando.common.scopes import covers
-from crescando.engine.statement.ranges import ranges_of_table
+from crescando.compute.statement.ranges import ranges_of_table
 from crescando.errors import CrescandoError, UnknownTableError
 from crescando.routing.comparison import Difference
 from crescando.routing.store import StoreConfig

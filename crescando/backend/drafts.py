@@ -13,7 +13,7 @@ from crescando.backend.driver import resolving
 from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import JoinShape, is_fork
+from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.protocol.commits import encode_writes
 from crescando.protocol.requests import Request, RequestBatch

@@ -32,8 +32,8 @@ from crescando.client.locks.table import LockTable
 from crescando.common.clock import perf_counter
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, cannot_wait
-from crescando.engine.guard import unguarded
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.compute.guard import unguarded
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
 from crescando.protocol.requests import (
     RETURNED_BYTES_MAX,

@@ -10,7 +10,7 @@ from crescando.backend.catalog import CatalogRequests
 from crescando.backend.driver import resolving
 from crescando.client.futures.promise import resolve, then
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import encode_parameters
+from crescando.compute.statement.shape import encode_parameters
 from crescando.engine.table_profiles import TableProfile
 from crescando.errors import UnknownTableError
 from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest

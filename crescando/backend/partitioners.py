@@ -29,9 +29,9 @@ from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.compute.statement.partitioner import CheckedPartitioner, partitioner_of
+from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.position_samples import LIGHT_ROWS
-from crescando.engine.statement.partitioner import CheckedPartitioner, partitioner_of
-from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import NoQuorumError, PluginError
 from crescando.protocol.requests import Request, RequestBatch, StagedChunk
 from crescando.protocol.samples import SampleReply

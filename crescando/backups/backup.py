@@ -37,6 +37,8 @@ from crescando.client.futures.procedures import procedure
 from crescando.common.clock import time
 from crescando.common.paths import local_path
 from crescando.common.threads import Future
+from crescando.compute.statement.partitioner import RejectedKeyError
+from crescando.compute.statement.shape import Column
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.format import Counter, Manifest, Marker, State
@@ -46,8 +48,6 @@ from crescando.durability.manifest import read_manifest
 from crescando.durability.parquet import read_chunks
 from crescando.durability.progress import Progress
 from crescando.durability.recovery import generation_path
-from crescando.engine.statement.partitioner import RejectedKeyError
-from crescando.engine.statement.shape import Column
 from crescando.errors import (
     CrescandoError,
     DiskError,

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from crescando.client.bulk.rows import Rows
 from crescando.client.data.arrow_stored import expanded_bytes
 from crescando.client.table import Table
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.expressions.values import from_column
+from crescando.compute.statement.shape import Column
 from crescando.errors import ReadFailedError, TypeMismatchError
 from crescando.expressions.expression import Expr, call, col, connect, param
 from crescando.expressions.values.columns import column_from_list

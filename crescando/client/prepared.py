@@ -23,7 +23,7 @@ from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteH
 from crescando.client.execution.merge import Finish
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.errors import (
     KeyUpdateError,
     StatementError,

@@ -15,8 +15,8 @@ from crescando.client.data.declared_types import declared_type
 from crescando.client.data.function_calls import Body
 from crescando.client.execution.dispatcher import evict_outdated_plans
 from crescando.client.futures.promise import fork_safe_lock
-from crescando.engine.functions import Signature, plugins
-from crescando.engine.statement.functions import Types, type_error
+from crescando.compute.functions import Signature, plugins
+from crescando.compute.statement.functions import Types, type_error
 from crescando.errors import PluginError, StatementError, TypeMismatchError
 from crescando.expressions import functions
 from crescando.expressions.translate import is_built_in

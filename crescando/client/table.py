@@ -40,8 +40,8 @@ from crescando.client.prepared import (
     submit_once,
 )
 from crescando.common.threads import Future
-from crescando.engine.functions import plugins
-from crescando.engine.statement.shape import Kind
+from crescando.compute.functions import plugins
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import (
     Columns,

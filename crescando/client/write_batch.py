@@ -19,7 +19,7 @@ from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
-from crescando.engine.statement.shape import STEPS_MAX, Kind
+from crescando.compute.statement.shape import STEPS_MAX, Kind
 from crescando.errors import RefusedError, StatementError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request, WriteOutcome

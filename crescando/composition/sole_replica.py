@@ -21,10 +21,10 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.common.clock import perf_counter
 from crescando.common.threads import new_mutex
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
+from crescando.compute.statement.shape import JoinShape, Shape
 from crescando.engine.base import Engine
 from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.routing.rubberband.config import Rubberband

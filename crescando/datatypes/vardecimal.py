@@ -8,7 +8,7 @@ All have one stored form, of big-endian fields:
 - 2 bytes: the scale.
 
 A negative number has the complement of all but the scale. Most values have one group, so NumPy can convert
-whole columns (`engine.expressions.unpacked`).
+whole columns (`compute.expressions.unpacked`).
 """
 
 from __future__ import annotations

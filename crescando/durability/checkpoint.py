@@ -13,6 +13,10 @@ from contextlib import closing
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.compute.columns.buffers import IncomingBuffer, OutgoingBuffers
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import LoadRecords, OpenLoad
+from crescando.compute.statement.owned_ranges import in_scope
 from crescando.durability import format as stored
 from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import Disk, ReadableDisk, damaged
@@ -22,11 +26,7 @@ from crescando.durability.parquet import read_chunks
 from crescando.durability.progress import Progress
 from crescando.durability.row_files import FILE_BYTES, RowFiles, read_extent, size_of
 from crescando.engine.base import EncodedChunk, Engine, Image, StoredImage, TransferChunk, is_segment_engine
-from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffers
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import LoadRecords, OpenLoad
-from crescando.engine.statement.owned_ranges import in_scope
 from crescando.errors import DiskError
 from crescando.types import Scope
 

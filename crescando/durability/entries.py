@@ -11,12 +11,11 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from crescando.durability import format as stored
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import StringArray, shrink_offsets
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.functions import EAGER_COALESCE
-from crescando.engine.statement.load_steps import (
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.string_heap import StringArray, shrink_offsets
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.functions import EAGER_COALESCE
+from crescando.compute.statement.load_steps import (
     Abort,
     Begin,
     Commit,
@@ -29,7 +28,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     Column,
@@ -43,6 +42,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.durability import format as stored
 from crescando.errors import InvariantError
 from crescando.schema import (
     DataType,

@@ -19,6 +19,10 @@ from msgspec.structs import replace
 from crescando.catalog.differences import differing
 from crescando.common.scopes import merged
 from crescando.common.threads import Future
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
+from crescando.compute.statement.operations import Entry, singles
+from crescando.compute.statement.shape import Operation, Shape
 from crescando.durability import format as stored
 from crescando.durability.catalog import directory_of, state_of, with_counters
 from crescando.durability.checkpoint import CheckpointReader, CheckpointWriter, Offload, Steps
@@ -30,10 +34,6 @@ from crescando.durability.receipts import ReceiptBook
 from crescando.durability.recovery import Reusable
 from crescando.durability.staged_loads import StagedLoads
 from crescando.engine.base import Engine, Results, VacuumingEngine, is_segment_engine
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
-from crescando.engine.statement.operations import Entry, singles
-from crescando.engine.statement.shape import Operation, Shape
 from crescando.levels import level_of
 from crescando.roles.storage.bulk.migration_worker import TimeBudget, writes_of
 from crescando.roles.storage.persistence import (

@@ -8,14 +8,14 @@ from zlib import crc32
 
 import numpy as np
 
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.string_heap import StringArray, shrink_offsets
+from crescando.compute.statement.partition import carries_positions, ring_positions
+from crescando.compute.statement.shape import Column
 from crescando.durability import format as stored
 from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import ReadableDisk, damaged
 from crescando.engine.base import TransferChunk
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import StringArray, shrink_offsets
-from crescando.engine.statement.partition import carries_positions, ring_positions
-from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 
 

@@ -13,12 +13,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.shape import Column, Kind, Operation, Parameter, Shape
 from crescando.durability import format as stored
 from crescando.durability.entries import Replayed, replayed
 from crescando.engine.base import Engine, ReclaimingEngine
 from crescando.engine.plan import make_plan
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Shape
 from crescando.engine.validate import StaleShape
 from crescando.errors import StatementError
 from crescando.schema import TableSchema

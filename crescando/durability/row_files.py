@@ -13,9 +13,9 @@ from zlib import crc32
 
 import numpy as np
 
+from crescando.compute.columns.buffers import OutgoingBuffer
 from crescando.durability.disk import Disk, ReadableDisk
 from crescando.durability.format import Extent, Extents
-from crescando.engine.columns.buffers import OutgoingBuffer
 from crescando.errors import DiskError
 
 FILE_BYTES = 8 << 20

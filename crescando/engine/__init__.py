@@ -7,7 +7,11 @@ Reading order: statement, functions, base, plugin, validate, plan, then kv (the 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from crescando.engine import functions as functions
+from crescando.compute.expressions.aggregate import States
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry, singles
+from crescando.compute.statement.partition import row_positions
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape
 from crescando.engine.base import (
     AccessPath,
     BasicEngine,
@@ -29,13 +33,8 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.changes import Captured, ChangeCapture, Events
-from crescando.engine.expressions.aggregate import States
 from crescando.engine.parallel import Workers
 from crescando.engine.plugin import capabilities
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, singles
-from crescando.engine.statement.partition import row_positions
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape
 from crescando.engine.write_results import Count, Rejection, Written
 
 if TYPE_CHECKING:

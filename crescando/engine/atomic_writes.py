@@ -12,9 +12,9 @@ from typing import NamedTuple, Protocol, TypeGuard
 
 from msgspec.structs import replace
 
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.shape import ATOMIC, Apply, Operation, Shape
 from crescando.engine.base import Results
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import ATOMIC, Apply, Operation, Shape
 from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Remark
 from crescando.types import KeyRange

@@ -17,13 +17,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.common.segment_format import Layout
-from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffer, require
-from crescando.engine.expressions.aggregate import States, column_bytes
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import LoadRecords
-from crescando.engine.statement.operations import DataEntry, Entry
-from crescando.engine.statement.partition import carries_positions, ring_positions
-from crescando.engine.statement.shape import Column, Scalar, Shape
+from crescando.compute.columns.buffers import IncomingBuffer, OutgoingBuffer, require
+from crescando.compute.expressions.aggregate import States, column_bytes
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import LoadRecords
+from crescando.compute.statement.operations import DataEntry, Entry
+from crescando.compute.statement.partition import carries_positions, ring_positions
+from crescando.compute.statement.shape import Column, Scalar, Shape
 from crescando.engine.write_results import Written
 from crescando.errors import PluginError
 from crescando.schema import TableSchema
@@ -89,7 +89,7 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     keys : tuple of Column
         Grouping keys, one row per group; empty without GROUP BY.
     states : tuple of States
-        One per aggregate; merged by `engine.expressions.grouping`.
+        One per aggregate; merged by `compute.expressions.grouping`.
     part : int
     has_more : bool
         See `Rows`.

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from crescando.engine.guard import BATCH_BYTES, GUARD, call_with
+from crescando.compute.guard import BATCH_BYTES, GUARD, call_with
 
 T = TypeVar("T")
 

@@ -12,11 +12,11 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.expressions.distinct import equality_keys, factorise
-from crescando.engine.expressions.values import from_column, to_column
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.expressions.distinct import equality_keys, factorise
+from crescando.compute.expressions.values import from_column, to_column
+from crescando.compute.statement.shape import Column
 from crescando.schema import DataType, TableSchema
 
 CAPTURED_MAX = 1 << 18

@@ -16,12 +16,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.string_heap import StringArray, offsets_of
-from crescando.engine.kernels.strings import gather_slices
-from crescando.engine.statement.shape import Column, JoinShape, Kind, Shape
+from crescando.compute import kernels
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.string_heap import StringArray, offsets_of
+from crescando.compute.kernels.strings import gather_slices
+from crescando.compute.statement.shape import Column, JoinShape, Kind, Shape
 from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType

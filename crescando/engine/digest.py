@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.strings import mix
-from crescando.engine.statement.partition import canonical_words, hash_strings
-from crescando.engine.statement.shape import Column
+from crescando.compute.kernels.strings import mix
+from crescando.compute.statement.partition import canonical_words, hash_strings
+from crescando.compute.statement.shape import Column
 
 U64 = NDArray[np.uint64]
 

@@ -10,17 +10,17 @@ from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MIN, Mask, order_keys
-from crescando.engine.expressions.aggregate import States, finish_value, is_holistic
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.unpacked import unpacked
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.sort_keys import I64, KEY_MIN, Mask, order_keys
+from crescando.compute.expressions.aggregate import States, finish_value, is_holistic
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate, matches
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.unpacked import unpacked
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.strings import load_prefixes
+from crescando.compute.statement.shape import GroupFilter, Shape, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.kernels.strings import load_prefixes
-from crescando.engine.statement.shape import GroupFilter, Shape, Term
 from crescando.errors import ReadFailedError
 
 FILTERED_GROUPS_MIN = 1 << 12

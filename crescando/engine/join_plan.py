@@ -8,12 +8,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from crescando.engine.join_rules import all_of, column_pairs, equalities, guarding, with_late_tests
-from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.ranges import key_ranges, union
-from crescando.engine.statement.relations import (
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.ranges import key_ranges, union
+from crescando.compute.statement.relations import (
     COPY_IDS,
     RELATIONS_MAX,
     Copied,
@@ -26,8 +24,8 @@ from crescando.engine.statement.relations import (
     on_table,
     split_id,
 )
-from crescando.engine.statement.row_keys import row_key_columns, with_row_key
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.row_keys import row_key_columns, with_row_key
+from crescando.compute.statement.shape import (
     Aggregate,
     ColumnRef,
     JoinShape,
@@ -37,6 +35,8 @@ from crescando.engine.statement.shape import (
     Term,
     with_options,
 )
+from crescando.engine.join_rules import all_of, column_pairs, equalities, guarding, with_late_tests
+from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.validate import StaleShape, columns_of, parameters_in, terms_of, validate_shape
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -6,9 +6,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, split_id
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 

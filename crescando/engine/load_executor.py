@@ -22,10 +22,7 @@ from typing import Any, Protocol, Self
 import msgspec
 import numpy as np
 
-from crescando.engine.base import Failed
-from crescando.engine.digest import digest_columns
-from crescando.engine.load_state import LoadRefused, LoadRegistry, check_stage
-from crescando.engine.statement.load_steps import (
+from crescando.compute.statement.load_steps import (
     Abort,
     Begin,
     Commit,
@@ -38,7 +35,10 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
+from crescando.engine.base import Failed
+from crescando.engine.digest import digest_columns
+from crescando.engine.load_state import LoadRefused, LoadRegistry, check_stage
 from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.errors import InvariantError
 from crescando.schema import TableSchema

@@ -12,9 +12,9 @@ from contextlib import contextmanager
 import msgspec
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import (
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import (
     ATTEMPT_MAX,
     JOBS_MAX,
     LOADS_MAX,
@@ -34,7 +34,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.engine.validate import StaleShape, validate_deletion, validate_load, validate_rows
 from crescando.errors import StatementError
 from crescando.schema import TableSchema

@@ -15,9 +15,9 @@ from itertools import pairwise
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value
 
 PAGE_BYTES = 8 << 20
 """The target size of a page: large enough to send efficiently, small enough not to delay other messages."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.errors import StatementError
 from crescando.schema import TableSchema

@@ -16,12 +16,12 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.plugins import has_call
-from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
+from crescando.compute.functions import FUNCTIONS
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.statement.owned_ranges import WHOLE, coverage
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
 from crescando.schema import TableSchema

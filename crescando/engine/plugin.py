@@ -14,6 +14,10 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from crescando.compute.statement.load_steps import Commit, LoadStep, Stage, deletion_of
+from crescando.compute.statement.operations import Entry, is_join
+from crescando.compute.statement.relations import NO_JOINS
+from crescando.compute.statement.shape import CopyShape, JoinShape, MergeShape, Operation, Shape
 from crescando.engine.base import (
     BasicEngine,
     BulkLoad,
@@ -30,10 +34,6 @@ from crescando.engine.changes import Captured, ChangeCapture
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.staged_copies import StagedCopies, staged_in
 from crescando.engine.staged_pins import pin_copy, staged_schema
-from crescando.engine.statement.load_steps import Commit, LoadStep, Stage, deletion_of
-from crescando.engine.statement.operations import Entry, is_join
-from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.shape import CopyShape, JoinShape, MergeShape, Operation, Shape
 from crescando.engine.validate import SCAN_ENGINE_ONLY
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin, select

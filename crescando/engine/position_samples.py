@@ -12,9 +12,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.statement.shape import Column
 from crescando.engine.row_hashes import HashedColumn, hash_values
-from crescando.engine.statement.shape import Column
 
 PositionSample = Iterator[tuple[Column, NDArray[np.uint64]]]
 """Partition keys and their positions, in parts. The engine can be used between two parts."""

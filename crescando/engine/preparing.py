@@ -6,8 +6,8 @@ from typing import Any, NamedTuple, Protocol, TypeGuard
 
 import msgspec
 
+from crescando.compute.statement.shape import Shape
 from crescando.engine.memory import Reservation
-from crescando.engine.statement.shape import Shape
 from crescando.schema import DataType
 from crescando.types import Scope
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.engine.functions.plugins import has_call
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Shape
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Shape
 from crescando.engine.validate import terms_of
 from crescando.errors import ReadFailedError
 

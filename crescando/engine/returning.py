@@ -14,10 +14,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowSource, gather
-from crescando.engine.expressions.values import Value, concatenate, to_column
-from crescando.engine.statement.shape import Column, Returned
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import RowSource, gather
+from crescando.compute.expressions.values import Value, concatenate, to_column
+from crescando.compute.statement.shape import Column, Returned
 
 
 class ReturnedRows:

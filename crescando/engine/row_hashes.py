@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.kernels.hashing import absorb, absorb_codes, finish_hashes
-from crescando.engine.statement.partition import hash_strings, mix_word
-from crescando.engine.statement.shape import Column
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.kernels.hashing import absorb, absorb_codes, finish_hashes
+from crescando.compute.statement.partition import hash_strings, mix_word
+from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 
 U64 = NDArray[np.uint64]

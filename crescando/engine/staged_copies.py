@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator
 
 import numpy as np
 
+from crescando.compute.statement.load_steps import Abort, Begin, Commit, LoadStep, Publish, Stage
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.partition import row_positions
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Image, TransferChunk
 from crescando.engine.load_state import pack_attempt, pack_row
-from crescando.engine.statement.load_steps import Abort, Begin, Commit, LoadStep, Publish, Stage
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.partition import row_positions
-from crescando.engine.statement.shape import Column
 from crescando.schema import DataType, TableSchema
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from crescando.compute.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
+from crescando.compute.statement.owned_ranges import in_scope
 from crescando.engine.base import Engine, PinnedTables, TransferChunk
-from crescando.engine.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
-from crescando.engine.statement.owned_ranges import in_scope
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import HIDDEN, Scope
 

@@ -8,11 +8,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.engine.base import BasicEngine, Results
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.preparing import Statement
-from crescando.engine.statement.functions import can_cast
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.statement.functions import can_cast
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,
@@ -23,6 +21,8 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.base import BasicEngine, Results
+from crescando.engine.preparing import Statement
 from crescando.schema import DataType
 from crescando.types import ProcessId, Scope
 

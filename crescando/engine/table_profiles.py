@@ -9,15 +9,16 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine import guard, preparing
-from crescando.engine.expressions.constants import Constants, as_value
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.plugins import is_plugin
+from crescando.compute import guard
+from crescando.compute.expressions.constants import Constants, as_value
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.plugins import is_plugin
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine import preparing
 from crescando.engine.preparing import LongTable
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import CrescandoError, QueryMemoryError
 
 

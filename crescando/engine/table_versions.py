@@ -10,9 +10,9 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 
-from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
-from crescando.engine.statement.operations import Entry, Interleaved
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.load_steps import Begin, LoadStep, Stage
+from crescando.compute.statement.operations import Entry, Interleaved
+from crescando.compute.statement.shape import Kind
 
 
 class TableVersion(ABC):

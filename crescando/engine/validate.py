@@ -18,12 +18,11 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.engine.base import TransferChunk
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.system_columns import KEY_POSITION
-from crescando.engine.expressions.constants import is_float32, validate_column
-from crescando.engine.functions import plugins
-from crescando.engine.statement.functions import (
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.system_columns import KEY_POSITION
+from crescando.compute.expressions.constants import is_float32, validate_column
+from crescando.compute.functions import plugins
+from crescando.compute.statement.functions import (
     CAST,
     LOOKUP,
     OPERATORS,
@@ -31,11 +30,11 @@ from crescando.engine.statement.functions import (
     is_assignable,
     result_type,
 )
-from crescando.engine.statement.load_steps import Begin, Deletion, LoadWrite
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.load_steps import Begin, Deletion, LoadWrite
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.relations import NO_JOINS
+from crescando.compute.statement.row_keys import identifying_key, with_row_key
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Column,
@@ -51,6 +50,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.base import TransferChunk
 from crescando.errors import (
     InvariantError,
     KeyUpdateError,

@@ -17,8 +17,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Failed
-from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 STEP_ROWS = 1 << 32

@@ -18,9 +18,9 @@ from operator import attrgetter
 import msgspec
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.statement.shape import Column, Scalar
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.statement.shape import Column, Scalar
 from crescando.types import KeyRange, Scope
 
 

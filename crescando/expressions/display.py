@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from decimal import Decimal
 
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 
 _OR, _AND, _NOT, _COMPARISON, _SUM, _PRODUCT, _ATOM = range(7)

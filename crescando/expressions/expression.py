@@ -13,11 +13,11 @@ from functools import partial, reduce
 from typing import Any, ClassVar, NoReturn
 
 from crescando.common.dates import dt
+from crescando.compute.expressions import case
+from crescando.compute.functions import plugins
+from crescando.compute.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.datatypes import TYPES
 from crescando.datatypes.intervals import Interval
-from crescando.engine.expressions import case
-from crescando.engine.functions import plugins
-from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from crescando.engine.functions import NAMES, plugins
-from crescando.engine.functions.registry import FAMILY_OF
+from crescando.compute.functions import NAMES, plugins
+from crescando.compute.functions.registry import FAMILY_OF
 from crescando.errors import PredicateError
 from crescando.expressions.expression import (
     Call,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.errors import SpecError
 from crescando.expressions.expression import Call, Expr, with_children
 

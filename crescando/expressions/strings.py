@@ -11,8 +11,8 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 
-from crescando.engine.functions.registry import FAMILY_OF, NAMES
-from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
+from crescando.compute.functions.registry import FAMILY_OF, NAMES
+from crescando.compute.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.errors import PostgresError, PredicateError
 from crescando.expressions import functions as f
 from crescando.expressions import parser

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from crescando.catalog import sequences
-from crescando.engine.functions import NAMES, plugins
-from crescando.engine.statement.functions import OPERATORS
+from crescando.compute.functions import NAMES, plugins
+from crescando.compute.statement.functions import OPERATORS
 from crescando.errors import PredicateError, nearest_name
 from crescando.expressions import functions as f
 from crescando.expressions.draws import DRAWS

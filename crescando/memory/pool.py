@@ -30,11 +30,11 @@ from typing import NamedTuple
 
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
-from crescando.engine.expressions.aggregate import column_bytes
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
+from crescando.compute.statement.row_errors import NO_MEMORY
+from crescando.compute.statement.shape import Column
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
-from crescando.engine.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
-from crescando.engine.statement.row_errors import NO_MEMORY
-from crescando.engine.statement.shape import Column
 from crescando.errors import QueryMemoryError
 from crescando.memory import heap, host_memory
 from crescando.memory.backstop import Backstop, Watcher

@@ -11,8 +11,8 @@ import numpy as np
 from crescando.catalog.names import MIRROR_ENTRY
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import table_of
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.statement.shape import Apply, Kind, Parameter, Projection
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection
 from crescando.errors import RefusedError
 from crescando.mirror.link import Link
 from crescando.mirror.state import state_of

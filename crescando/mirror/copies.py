@@ -19,7 +19,7 @@ from crescando.client.execution.inserts import load_requests
 from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.client.table import Table
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, ConflictError
 from crescando.expressions.expression import col
 from crescando.expressions.parser import parse_where

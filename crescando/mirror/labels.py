@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.functions import OPERATORS
-from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Term
+from crescando.compute.statement.functions import OPERATORS
+from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter, Term
 from crescando.errors import RefusedError
 from crescando.mirror.entries import Change
 from crescando.mirror.link import Link

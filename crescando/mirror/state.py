@@ -28,7 +28,7 @@ from crescando.catalog.source_objects import secured_names
 from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.shape import Kind, Row
+from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
 from crescando.mirror.copies import create_copies, discard_copies
 from crescando.mirror.link import Link

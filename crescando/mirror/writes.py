@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.inserts import PART_BYTES, ROWS_MAX, load_requests
 from crescando.client.execution.local_rows import hashable
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import Value, from_column
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.expressions.values import Value, from_column
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     Column,

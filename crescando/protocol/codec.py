@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from crescando.compute.columns.string_heap import StringArray
 from crescando.consensus.plugin import Payloads
-from crescando.engine.columns.string_heap import StringArray
 from crescando.errors import PluginError, RemoteProtocolError
 from crescando.process import Declaration
 from crescando.protocol.authorization import mark_denied, permits_of, senders_of

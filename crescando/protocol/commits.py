@@ -15,9 +15,9 @@ from zlib import crc32
 
 import msgspec
 
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.shape import Kind, MergeShape, Shape, encode_parameters, reads_other_table
 from crescando.engine.base import Partials
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind, MergeShape, Shape, encode_parameters, reads_other_table
 from crescando.errors import LOCKED, Refused, RefusedError, StatementError
 from crescando.schema import Fence, TableSchema
 from crescando.types import Scope

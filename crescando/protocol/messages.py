@@ -126,7 +126,7 @@ class BasicRefused(msgspec.Struct, frozen=True, array_like=True, tag="basic-refu
 
 
 class Explain(msgspec.Struct, frozen=True, array_like=True, tag="explain"):
-    """Requests a storage process's plan for an operation, which is encoded by `engine.statement.shape`."""
+    """Requests a storage process's plan for an operation, which is encoded by `compute.statement.shape`."""
 
     request: int
     shape: bytes

@@ -11,8 +11,8 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.shape import Column
 
 ROWS_MIN = 1024
 """A shorter column does not repay the calls."""

@@ -19,7 +19,7 @@ import msgspec
 
 from crescando.catalog.names import DATABASE_ENTRY, resolve_name
 from crescando.common.scopes import covers, merged
-from crescando.engine.statement.shape import Column, Scalar
+from crescando.compute.statement.shape import Column, Scalar
 from crescando.errors import SnapshotExpiredError, SpecError, UnknownTableError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
@@ -280,7 +280,7 @@ class HoldingRequest(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
 class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     """Requests the next rows of a part, starting at `strip` and `offset`; see `engine.base.PinnedRead`.
 
-    `shape` and `parameters` are the read, encoded by `engine.statement.shape`. A client that numbers its
+    `shape` and `parameters` are the read, encoded by `compute.statement.shape`. A client that numbers its
     reads in `reader` needs to send the parameters of a join only with the first request.
     """
 

@@ -15,8 +15,8 @@ import msgspec
 
 from crescando.catalog.constraints import Key
 from crescando.catalog.jobs import Fingerprint
+from crescando.compute.statement.shape import Shape
 from crescando.engine.base import Explained
-from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
 from crescando.protocol.pins import PinReplicas
@@ -204,7 +204,7 @@ class StagedChunk(msgspec.Struct, frozen=True, gc=False):
     digest : bytes
         `load_digest` of the payload.
     payload : bytes
-        The columns, encoded like those of an insert by `engine.statement.shape`.
+        The columns, encoded like those of an insert by `compute.statement.shape`.
     """
 
     load: LoadId
@@ -311,7 +311,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
     shape: Shape
     parameters: Any
-    """A tuple of constants or columns, or the `engine.statement.shape.Row` of a one-row insert."""
+    """A tuple of constants or columns, or the `compute.statement.shape.Row` of a one-row insert."""
     ranges: tuple[KeyRange, ...]
     """Disjoint, ascending ring ranges that the operation can touch; never empty."""
     isolation: Isolation = "sequential"

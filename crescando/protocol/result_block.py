@@ -15,9 +15,9 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.shape import Column, Shape, column_of
 from crescando.engine.base import Partials
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column, Shape, column_of
 from crescando.schema import DataType
 from crescando.types import Scope
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 
 
 class SampleRequest(msgspec.Struct, frozen=True, array_like=True, tag="sample"):

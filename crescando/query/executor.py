@@ -37,9 +37,9 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
 from crescando.common.signals import ends_work, refuse_blocking
 from crescando.common.threads import CANNOT_WAIT, Future, cannot_wait
+from crescando.compute.functions import plugins
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.engine.budget import INLINE
-from crescando.engine.functions import plugins
-from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import (
     ClosedError,
     DeadlineError,

@@ -11,8 +11,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.reuse import OBSERVED_READS, row_counts
 from crescando.client.futures.pending import Pending
 from crescando.common.clock import time
-from crescando.engine.guard import call_with
-from crescando.engine.statement.row_errors import LargeResultError
+from crescando.compute.guard import call_with
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.protocol.result_block import ResultPage

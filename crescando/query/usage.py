@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import NamedTuple, TypeGuard
 
 from crescando.catalog.sequences import Sequence
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import StatementError
 from crescando.expressions.expression import Literal
 from crescando.query.bind.binder import bind

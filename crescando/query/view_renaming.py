@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import ViewSource
 from crescando.catalog.originals import after_rename
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.expressions.case import lower
+from crescando.compute.expressions.case import lower
 from crescando.errors import RefusedError, StatementError
 from crescando.query.bind.binder import QueryBinder, bind
 from crescando.query.bind.expansion import ViewCatalog, opened, visible_names

@@ -51,7 +51,7 @@ from crescando.common.clock import time
 from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
 from crescando.common.threads import Future, Mutex, cannot_wait, new_mutex
-from crescando.engine.statement.partitioner import with_fingerprint
+from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.protocol.pins import PinnedPart, PinTicket

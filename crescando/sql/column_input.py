@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.compute.statement.shape import Scalar
 from crescando.datatypes import json, uuids, vardecimal
 from crescando.datatypes.array_literals import mapped
 from crescando.datatypes.arrays import LAYOUTS
@@ -23,7 +24,6 @@ from crescando.datatypes.documents import Document, to_json
 from crescando.datatypes.precisions import PRECISIONS, ROUNDING, with_precision
 from crescando.datatypes.registry import DataError
 from crescando.datatypes.strings import StringType
-from crescando.engine.statement.shape import Scalar
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Constant, converted, to_stored, with_elements

@@ -24,6 +24,9 @@ from typing import Any
 import numpy as np
 
 from crescando.common.dates import dt
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.statement.shape import Scalar
 from crescando.datatypes import BY_CLASS, datetimes, elements, vardecimal
 from crescando.datatypes.array_literals import (
     ELEMENTS_MAX,
@@ -38,9 +41,6 @@ from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_M
 from crescando.datatypes.documents import Document, to_json
 from crescando.datatypes.intervals import Interval
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.statement.shape import Scalar
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.constraints import Check, ForeignKey, Unique
 from crescando.catalog.names import PUBLIC, Namespace, local_name_of, namespace_of
-from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 if TYPE_CHECKING:

@@ -31,7 +31,7 @@ from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import RowKeys
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import (
     ClosedError,
     ConflictError,

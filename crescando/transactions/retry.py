@@ -21,7 +21,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async, within
 from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller
 from crescando.client.locks.table import LockTable
-from crescando.engine.guard import unguarded
+from crescando.compute.guard import unguarded
 from crescando.errors import (
     ClosedError,
     ConflictError,

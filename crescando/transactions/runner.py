@@ -17,7 +17,7 @@ from crescando.client.execution.row_draws import needs_search
 from crescando.client.execution.turns import related_names
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     MemoryFullError,

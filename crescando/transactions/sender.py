@@ -13,8 +13,8 @@ from crescando.client.execution.reuse import without_reuse
 from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import hash_row
-from crescando.engine.statement.shape import Kind
+from crescando.compute.expressions.row_hash import hash_row
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import MultiPartRead, Request
 from crescando.transactions.interrupts import Finalizer

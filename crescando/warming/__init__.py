@@ -23,7 +23,7 @@ from typing import Literal
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.threads import Mutex
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.runtime.children import python_command
 from crescando.warming import cache, compiler, linked
 from crescando.warming.cache import folder

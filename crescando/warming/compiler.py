@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from types import ModuleType
 
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.warming import cache, linked, toolchain
 from crescando.warming.sources import compiled_modules
 

@@ -13,7 +13,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from types import ModuleType
 
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.warming import sources, trust
 
 BUNDLED = Path(__file__).with_name("bundled")

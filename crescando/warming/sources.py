@@ -7,7 +7,7 @@ import hashlib
 import re
 from pathlib import Path
 
-from crescando.engine import kernels
+from crescando.compute import kernels
 
 SOURCES = Path(kernels.__file__).resolve().parent
 
@@ -40,7 +40,7 @@ FOR_LOADS = "string_offsets", "strings", "string_codes", "packing", "sequential_
 
 _BOXING = Path(__file__).with_name("boxing.py")
 _LINKER = Path(__file__).with_name("linking")
-_IMPORTED = re.compile(rb"\nfrom crescando\.engine\.kernels\.(\w+) import")
+_IMPORTED = re.compile(rb"\nfrom crescando\.compute\.kernels\.(\w+) import")
 
 
 def source_digest(*modules: str) -> str:

@@ -17,10 +17,8 @@ from typing import Any
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import outage_limit_s
-from crescando.engine.base import Results
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.ranges import intersect
+from crescando.compute.statement.shape import (
     Column,
     Kind,
     Operation,
@@ -28,6 +26,8 @@ from crescando.engine.statement.shape import (
     decode_parameters,
     encode_parameters,
 )
+from crescando.engine.base import Results
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.validate import validate_parameters, validate_shape
 from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
 from crescando.protocol.requests import (

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from crescando import registry
-from crescando.engine.statement.partitioner import CheckedPartitioner, load_partitioner
+from crescando.compute.statement.partitioner import CheckedPartitioner, load_partitioner
 
 
 class Stripes:

@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando import agg, col, create_function, drop_function, functions
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.engine.validate import terms_of
 from crescando.errors import PluginError, StatementError
 from crescando.query.executor import Executor

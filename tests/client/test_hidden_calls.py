@@ -3,8 +3,8 @@
 import pytest
 
 import crescando
-from crescando.engine.functions import plugins
-from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.compute.functions import plugins
+from crescando.compute.statement.shape import Apply, ColumnRef
 from crescando.errors import CrescandoError
 from crescando.query.execute.interpreter.expressions import _is_fast
 from crescando.schema import DataType

@@ -11,11 +11,11 @@ import crescando
 from crescando.client.data import sorting
 from crescando.client.execution import clauses
 from crescando.client.execution.clauses import sort_and_slice
+from crescando.compute.columns import radix
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.statement.shape import Column, column_of
 from crescando.datatypes.vardecimal import VARDECIMAL, pack
-from crescando.engine.columns import radix
-from crescando.engine.guard import GUARD, call_with
 from crescando.engine.scan.read import rowset
-from crescando.engine.statement.shape import Column, column_of
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.interpreter.vectors import numbered, ordered
 from crescando.schema import DataType

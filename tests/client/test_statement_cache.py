@@ -12,9 +12,9 @@ import crescando
 from crescando import ColumnDef, DataType, RangePartition, TableSchema, col
 from crescando.client import prepared
 from crescando.client.execution import clauses, dispatcher
-from crescando.engine.statement.partition import position_function, positions_of
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Row
+from crescando.compute.statement.partition import position_function, positions_of
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import LostError, StatementError
 from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import SchemaChanged

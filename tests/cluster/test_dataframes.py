@@ -16,8 +16,8 @@ import pytest
 import crescando
 from crescando import agg
 from crescando.client.data.intake import convert_rows
+from crescando.compute.expressions.python_values import python_values
 from crescando.demo.flights import DATA_FILE, DISTRIBUTION, KEY
-from crescando.engine.expressions.python_values import python_values
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.scale import full_only, quick_cases, quick_cover

@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando import agg, errors
 from crescando.client.table import Table
-from crescando.engine.statement.partition import position_of
+from crescando.compute.statement.partition import position_of
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, standstill, with_counters
 

@@ -16,8 +16,8 @@ import pytest
 
 import crescando
 from crescando.composition import readers
-from crescando.engine.guard import GUARD, IS_DIVISIBLE
-from crescando.engine.kernels import grouping
+from crescando.compute.guard import GUARD, IS_DIVISIBLE
+from crescando.compute.kernels import grouping
 from crescando.memory.guard import ClientGuard
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.statement.row_keys import row_key_columns, with_row_key
+from crescando.compute.statement.row_keys import row_key_columns, with_row_key
 from crescando.errors import StatementError
 from crescando.schema import (
     ColumnDef,

@@ -16,7 +16,7 @@ from crescando import ColumnDef, DataType, LoadOutcome, LoadTicket, PartReceipt,
 from crescando.certificates import Authority
 from crescando.client.futures.pending import Pending
 from crescando.cluster.embedded import Cluster
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import (
     ClosedError,
     LoadConflictError,

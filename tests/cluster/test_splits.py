@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.administration.queries import AdminQueries
-from crescando.engine.columns.derived_positions import DerivedPositions
+from crescando.compute.columns.derived_positions import DerivedPositions
 from crescando.engine.storage.splits import Split
 
 pytestmark = pytest.mark.real_thresholds

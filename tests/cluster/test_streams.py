@@ -20,10 +20,10 @@ from crescando import dbapi
 from crescando.client.bulk import part_reader, snapshot_pages
 from crescando.client.data import room
 from crescando.client.execution.answer_stream import AnswerStream
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.engine import paging
 from crescando.engine.scan.programs.facts import OutdatedError
 from crescando.engine.scan.programs.rows import OutputRows
-from crescando.engine.statement.row_errors import LargeResultError
 from crescando.errors import (
     ClosedError,
     ConflictError,

@@ -7,10 +7,10 @@ import sys
 import pytest
 
 import crescando
+from crescando.compute.functions import FUNCTIONS, json_comparison
+from crescando.compute.statement.functions import Cause
 from crescando.datatypes import json
 from crescando.datatypes.registry import DataError
-from crescando.engine.functions import FUNCTIONS, json_comparison
-from crescando.engine.statement.functions import Cause
 from crescando.expressions.values.columns import string_column
 
 DEEPEST = '[{"a": ' * (json.DEPTH_MAX // 2) + "1" + "}]" * (json.DEPTH_MAX // 2)

@@ -11,16 +11,16 @@ import pytest
 
 import crescando
 from crescando import DataType
+from crescando.compute.expressions.local_times import offsets
+from crescando.compute.functions import FUNCTIONS
+from crescando.compute.functions.vectors import from_results, on_columns
+from crescando.compute.statement.functions import Cause, result_type
 from crescando.datatypes import intervals
 from crescando.datatypes.datetimes import EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.datatypes.intervals import Interval
 from crescando.datatypes.temporal import patterns
 from crescando.datatypes.temporal.from_char import from_char
 from crescando.datatypes.temporal.units import DAY, HOUR
-from crescando.engine.expressions.local_times import offsets
-from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.vectors import from_results, on_columns
-from crescando.engine.statement.functions import Cause, result_type
 from crescando.errors import PostgresError
 from crescando.sql.bound import parsed_from
 from crescando.sql.postgres import zones

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.compute.columns.dictionary import Dictionary
 from crescando.durability import journal, local_disk, progress, row_files
 from crescando.durability.local_disk import LocalDisk
-from crescando.engine.columns.dictionary import Dictionary
 from crescando.errors import DeadlineError, DiskError
 from tests.durability.sample import stage
 

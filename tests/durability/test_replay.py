@@ -7,14 +7,14 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.compute.statement.load_steps import LoadStep, Stage
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.durability import replay
 from crescando.durability.catalog import schemas_of
 from crescando.durability.entries import REPLAYER
 from crescando.durability.local_disk import LocalSource
 from crescando.durability.log import LogReader
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import LoadStep, Stage
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 

@@ -18,8 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,
@@ -31,6 +30,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.scan.engine import ScanEngine
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.differential import Layout, bag, check_batch

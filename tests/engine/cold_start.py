@@ -70,7 +70,7 @@ class Figures:
 def child(begun_s: float) -> Figures:
     """Be the fresh process."""
     import crescando
-    from crescando.engine import kernels
+    from crescando.compute import kernels
 
     with crescando.open() as store:
         table = store.create_table("t", like={"k": [1], "v": [1]}, primary_key="k")

@@ -12,15 +12,15 @@ from typing import Any
 
 import msgspec
 
+from crescando.compute.expressions.aggregate import States, finish
+from crescando.compute.expressions.grouping import merge_groups
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.base import Failed, Rows
 from crescando.engine.digest import combine, digest_columns
-from crescando.engine.expressions.aggregate import States, finish
-from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.write_batches import atomic_units
 from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError

@@ -13,12 +13,8 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.base import Image
-from crescando.engine.digest import combine
-from crescando.engine.kv import KvEngine
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.shape import (
     Assignment,
     Column,
     ColumnRef,
@@ -28,6 +24,10 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.base import Image
+from crescando.engine.digest import combine
+from crescando.engine.kv import KvEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.write_results import Count
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange

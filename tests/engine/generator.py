@@ -15,9 +15,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.functions import can_cast, result_type
-from crescando.engine.statement.shape import (
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.functions import can_cast, result_type
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,

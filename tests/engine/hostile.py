@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Projection, Shape, Term
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter, Projection, Shape, Term
 from crescando.expressions.expression import Expr, col
 from crescando.schema import DataType
 from tests.engine.generator import World

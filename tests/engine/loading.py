@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from crescando.engine.statement.load_steps import (
+from crescando.compute.statement.load_steps import (
     NO_EPOCH,
     Abort,
     Begin,
@@ -25,7 +25,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Kind, Operation
+from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.write_results import Count
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange

@@ -11,8 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from crescando.engine.kv import KvEngine
-from crescando.engine.statement.load_steps import (
+from crescando.compute.statement.load_steps import (
     Abort,
     Begin,
     Commit,
@@ -25,7 +24,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Assignment,
     Column,
     ColumnRef,
@@ -35,6 +34,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.kv import KvEngine
 from crescando.engine.write_results import Count
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId

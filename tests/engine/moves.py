@@ -14,13 +14,13 @@ from typing import Any
 
 import msgspec
 
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.owned_ranges import in_scope
+from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import Image, TransferChunk, is_segment_engine
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.owned_ranges import in_scope
-from crescando.engine.statement.shape import Kind, Operation
 from crescando.protocol import codec as wire
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Scope

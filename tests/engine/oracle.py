@@ -19,9 +19,18 @@ from fractions import Fraction
 from functools import cmp_to_key
 from typing import Any
 
-from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
-from crescando.engine.statement.partition import position_of
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape, Term
+from crescando.compute.statement.functions import STRING_LENGTH_MAX, Cause
+from crescando.compute.statement.partition import position_of
+from crescando.compute.statement.shape import (
+    Apply,
+    Column,
+    ColumnRef,
+    Kind,
+    Operation,
+    Parameter,
+    Shape,
+    Term,
+)
 from crescando.engine.write_batches import STEP_ROWS
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope

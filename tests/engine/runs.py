@@ -8,10 +8,10 @@ from random import Random
 
 import numpy as np
 
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.shape import Kind, Operation, encode_call, encode_parameters
 from crescando.engine.decoding import read_calls, read_columns
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, Interleaved, Operations
-from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters
 from crescando.roles.storage.scheduler.decoding import ShapeCache
 from crescando.routing.batch import offsets_of
 from crescando.types import FULL_RING, KeyRange

@@ -14,8 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Term
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Term
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.engine.oracle import Effect, rows_of
 

@@ -15,14 +15,16 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.columns import sort_keys as keys
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.expressions import aggregate, decimals, grouping
+from crescando.compute.expressions import evaluate as terms
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.limits import within_limits
+from crescando.compute.statement.operations import singles
+from crescando.compute.statement.shape import Apply, Kind
 from crescando.engine import returning
-from crescando.engine.columns import sort_keys as keys
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.expressions import aggregate, decimals, grouping
-from crescando.engine.expressions import evaluate as terms
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.limits import within_limits
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.match import comparisons, join
 from crescando.engine.scan.match.group import Coverage
@@ -33,8 +35,6 @@ from crescando.engine.scan.write import matches as events
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write import write_set as images
 from crescando.engine.scan.write import writer
-from crescando.engine.statement.operations import singles
-from crescando.engine.statement.shape import Apply, Kind
 from crescando.engine.storage.segment import Block
 from tests.engine.differential import Play, Shares
 from tests.scale import full_only, quick_cases, scaled

@@ -6,13 +6,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dictionary_view import DictionaryView
-from crescando.engine.expressions.values import Value, to_column
-from crescando.engine.expressions.work import WORK
-from crescando.engine.functions import FUNCTIONS, cache
-from crescando.engine.functions.json_signatures import containing
-from crescando.engine.functions.vectors import from_results, map_distinct
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary_view import DictionaryView
+from crescando.compute.expressions.values import Value, to_column
+from crescando.compute.expressions.work import WORK
+from crescando.compute.functions import FUNCTIONS, cache
+from crescando.compute.functions.json_signatures import containing
+from crescando.compute.functions.vectors import from_results, map_distinct
 from crescando.engine.scan import pacing
 from crescando.engine.scan.match import operands, query_sets
 from crescando.schema import DataType

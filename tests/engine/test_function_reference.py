@@ -9,8 +9,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, functions
-from crescando.engine.functions import registry
-from crescando.engine.functions.reference import reference_table
+from crescando.compute.functions import registry
+from crescando.compute.functions.reference import reference_table
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 from tests.scale import quick_cases

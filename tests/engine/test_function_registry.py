@@ -9,10 +9,10 @@ import pytest
 
 import crescando
 from crescando import col, functions
-from crescando.engine.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
-from crescando.engine.functions.reference import reference_table
-from crescando.engine.functions.registry import register, takes
-from crescando.engine.statement.functions import OPERATORS, Cause
+from crescando.compute.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
+from crescando.compute.functions.reference import reference_table
+from crescando.compute.functions.registry import register, takes
+from crescando.compute.statement.functions import OPERATORS, Cause
 from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import DataType as T

@@ -19,13 +19,13 @@ import msgspec
 import numexpr
 import pytest
 
-from crescando.engine.expressions import evaluate as terms
-from crescando.engine.expressions import fused as evaluator
-from crescando.engine.expressions.aggregate import finish
+from crescando.compute.expressions import evaluate as terms
+from crescando.compute.expressions import fused as evaluator
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Kind, Operation, Projection, Shape
 from crescando.engine.plan import make_plan
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.read import collector as reader
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Kind, Operation, Projection, Shape
 from crescando.errors import CrescandoError
 from crescando.expressions.binder.template import Template, bind_template
 from crescando.expressions.expression import Expr, col

@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando import warming
-from crescando.engine.kernels import comparing
+from crescando.compute.kernels import comparing
 from crescando.warming import cache, linked, trust
 from tests.engine.compiled import compiled_module
 

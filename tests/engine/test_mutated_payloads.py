@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     Column,

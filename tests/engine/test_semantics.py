@@ -13,8 +13,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.statement.functions import is_comparable
-from crescando.engine.statement.shape import Apply, Kind, Term
+from crescando.compute.statement.functions import is_comparable
+from crescando.compute.statement.shape import Apply, Kind, Term
 from crescando.engine.validate import DEPTH_MAX
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType

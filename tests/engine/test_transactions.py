@@ -12,10 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.base import Engine, Results
-from crescando.engine.kv import KvEngine
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     STEPS_MAX,
     CallPayload,
     Column,
@@ -27,6 +24,9 @@ from crescando.engine.statement.shape import (
     decode_call,
     encode_call,
 )
+from crescando.engine.base import Engine, Results
+from crescando.engine.kv import KvEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.reports import reports

@@ -8,8 +8,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.statement.functions import OPERATORS, Cause, aggregate_type, result_type
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.functions import OPERATORS, Cause, aggregate_type, result_type
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from crescando import warming
-from crescando.engine.kernels import comparing
+from crescando.compute.kernels import comparing
 from crescando.warming import assistant, cache, compiler, sources, toolchain
 from tests.engine.compiled import compiled_module
 from tests.scale import full_only
@@ -279,7 +279,7 @@ def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
 import time
 from crescando import warming
 from crescando.engine import kernels
-from crescando.engine.kernels import grouping, programs
+from crescando.compute.kernels import grouping, programs
 warming.warm_kernels(compiles=False)
 while kernels.selected(programs.advance) is programs.advance:
     time.sleep(0.05)

@@ -10,8 +10,8 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Results
-from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection, WriteReport, Written, join_written, split_written
 from crescando.protocol import codec as wire
 from crescando.schema import DataType

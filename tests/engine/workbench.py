@@ -5,11 +5,9 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from crescando.engine.base import Failed, Results
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.functions import result_type
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.statement.functions import result_type
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,
@@ -21,6 +19,8 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.base import Failed, Results
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.write_results import WriteReport
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, ProcessId

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.routing.control import CreateTable
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -9,11 +9,11 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.durability.catalog import table_of
 from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump
 from crescando.engine.scan import ScanEngine
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.credentials import client_credentials

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
-from crescando.engine.statement.shape import Operation
+from crescando.compute.statement.shape import Operation
 from crescando.routing.batch import Message
 from crescando.testing.checks.judge import LogEntry, ReferenceLog, build_log
 from crescando.testing.checks.trace import DeliveryRecord

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.compute.statement.shape import Column
 from crescando.engine import KvEngine
 from crescando.engine.changes import HAS_AFTER, Events
-from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, RefusedError
 from crescando.testing.conformance import check_engine
 from tests.placement.test_global_keys import load

@@ -6,7 +6,7 @@ from itertools import islice
 import pytest
 
 import crescando
-from crescando.engine.statement.relations import Placement
+from crescando.compute.statement.relations import Placement
 from crescando.errors import ConstraintError, CrescandoError, MemoryFullError
 from crescando.query.execute.joins import copies
 from crescando.query.execute.joins.distributed import advice

@@ -13,6 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from crescando.compute.expressions.aggregate import States
+from crescando.compute.statement.shape import Column
 from crescando.consensus.base import NO_BALLOT, Ballot
 from crescando.consensus.membership import Change, MembershipHistory
 from crescando.consensus.multipaxos import messages as paxos
@@ -26,9 +28,7 @@ from crescando.engine.base import (
     Rows,
     TransferChunk,
 )
-from crescando.engine.expressions.aggregate import States
 from crescando.engine.preparing import LongTable, RowSample, SampledColumn
-from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
 from crescando.locking import messages as locks

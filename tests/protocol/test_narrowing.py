@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.protocol.narrowing import ROWS_MIN, narrowed, widened
 from crescando.schema import DataType
 

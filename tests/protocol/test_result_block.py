@@ -7,7 +7,7 @@ import random
 import numpy as np
 import pytest
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.result_block import FEW_ROWS, SLICE_ROWS, SLICES_MAX, ResultBlock
 from crescando.schema import ColumnDef, DataType

@@ -11,9 +11,9 @@ import pytest
 
 import crescando
 from crescando.client.bulk import part_reader
-from crescando.engine import guard
-from crescando.engine.expressions import batches
-from crescando.engine.functions import vectors
+from crescando.compute import guard
+from crescando.compute.expressions import batches
+from crescando.compute.functions import vectors
 from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledError, ReadFailedError
 from crescando.memory import host_memory
 from crescando.memory import pool as memory_pool

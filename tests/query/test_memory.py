@@ -11,8 +11,8 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.engine import guard
-from crescando.engine.functions import FUNCTIONS
+from crescando.compute import guard
+from crescando.compute.functions import FUNCTIONS
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.read.collector import Collector
 from crescando.errors import DeadlineError, QueryMemoryError

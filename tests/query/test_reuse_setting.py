@@ -10,8 +10,8 @@ import pytest
 import crescando
 from crescando.certificates import Authority
 from crescando.client.execution.reuse import shape_without_reuse
+from crescando.compute.statement.shape import Aggregate, JoinShape, Kind, Shape
 from crescando.engine.scan.programs.reuse import refresh
-from crescando.engine.statement.shape import Aggregate, JoinShape, Kind, Shape
 from crescando.errors import SpecError, StatementError
 from tests.engine.compiled import using
 

@@ -15,7 +15,7 @@ from msgspec import structs
 import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
-from crescando.engine.statement.shape import with_options
+from crescando.compute.statement.shape import with_options
 from crescando.query import executor
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.writes.subqueries import Subqueries

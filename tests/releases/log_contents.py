@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     Kind,
     Shape,

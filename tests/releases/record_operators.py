@@ -2,9 +2,9 @@
 
 import random
 
-from crescando.engine.functions import FUNCTIONS
-from crescando.engine.statement.functions import CAST, LOOKUP, OPERATORS, Cause, can_cast, result_type
-from crescando.engine.statement.shape import (
+from crescando.compute.functions import FUNCTIONS
+from crescando.compute.statement.functions import CAST, LOOKUP, OPERATORS, Cause, can_cast, result_type
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     ColumnRef,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from crescando.engine.statement.shape import Kind, encode_call, encode_parameters, encode_shapes
+from crescando.compute.statement.shape import Kind, encode_call, encode_parameters, encode_shapes
 from crescando.protocol import codec
 from crescando.routing.batch import Message, submission
 from crescando.routing.control import encode_message

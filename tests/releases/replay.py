@@ -17,9 +17,9 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
+from crescando.compute.statement.shape import Apply, Column, Shape, decode_call, decode_shapes
 from crescando.engine.base import Results
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import Apply, Column, Shape, decode_call, decode_shapes
 from crescando.engine.validate import terms_of
 from crescando.protocol import codec
 from crescando.protocol.loads import ORDERED_CHUNK, ChunkData, decode_chunk

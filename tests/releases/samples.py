@@ -5,7 +5,7 @@ import math
 from contextlib import suppress
 from functools import cache
 
-from crescando.engine.functions import FUNCTIONS
+from crescando.compute.functions import FUNCTIONS
 from crescando.engine.validate import fits
 from crescando.schema import DataType
 

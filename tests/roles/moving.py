@@ -16,9 +16,7 @@ import msgspec
 import numpy as np
 
 from crescando.common.scopes import common, covers, cut
-from crescando.engine.base import Engine, Results
-from crescando.engine.kv import KvEngine
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     CallPayload,
     Kind,
     Operation,
@@ -26,6 +24,8 @@ from crescando.engine.statement.shape import (
     encode_parameters,
     encode_shapes,
 )
+from crescando.engine.base import Engine, Results
+from crescando.engine.kv import KvEngine
 from crescando.errors import SpecError
 from crescando.process import Output
 from crescando.protocol import codec as wire

@@ -9,8 +9,8 @@ import pytest
 
 import crescando
 from crescando import dbapi, errors
-from crescando.engine.statement import row_errors
-from crescando.engine.statement.functions import Cause
+from crescando.compute.statement import row_errors
+from crescando.compute.statement.functions import Cause
 from crescando.query.bind.expansion import opened
 from tests.scale import quick_cases
 

@@ -35,7 +35,7 @@ from crescando.client.futures.waiting import (
 )
 from crescando.client.locks.table import LockTable
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import (
     LOCKED,
     OUTDATED,

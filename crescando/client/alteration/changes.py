@@ -27,8 +27,8 @@ from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
 from crescando.client.futures.procedures import procedure
-from crescando.engine.statement.partitioner import with_fingerprint
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.partitioner import with_fingerprint
+from crescando.compute.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
 from crescando.protocol.requests import Request

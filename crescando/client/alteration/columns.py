@@ -18,9 +18,9 @@ from crescando.client.alteration.copies import check_rows
 from crescando.client.alteration.definitions import Alteration, is_converted
 from crescando.client.execution.locks import current_waits
 from crescando.client.execution.preparation import Preparation
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, CopyShape, Kind, Term
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Apply, Assignment, ColumnRef, CopyShape, Kind, Term
 from crescando.engine.validate import validated_copy
 from crescando.errors import CrescandoError, StatementError
 from crescando.expressions.binder.arguments import expression_of

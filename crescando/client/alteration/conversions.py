@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.pin import Pinned
 from crescando.client.data.column_rows import ColumnRows
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.expressions.values import to_column
-from crescando.engine.functions import OVERLOADS
-from crescando.engine.statement.functions import TEMPORAL, Cause
-from crescando.engine.statement.row_errors import read_failed, sqlstate_of
-from crescando.engine.statement.shape import Apply
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.functions import OVERLOADS
+from crescando.compute.statement.functions import TEMPORAL, Cause
+from crescando.compute.statement.row_errors import read_failed, sqlstate_of
+from crescando.compute.statement.shape import Apply
 from crescando.engine.validate import columns_of
 from crescando.errors import ConversionError, ReadFailedError
 from crescando.expressions.binder.bind import Binder

@@ -22,7 +22,7 @@ from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import result_steps, wait
 from crescando.client.integrity.generated import with_generated_page
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import (
     ConstraintError,
     LoadConflictError,

@@ -24,8 +24,8 @@ from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.shape import Aggregate, Column, Kind, Shape
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.shape import Aggregate, Column, Kind, Shape
 from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.expressions.values.columns import take

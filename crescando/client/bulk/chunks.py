@@ -19,14 +19,14 @@ from numpy.typing import NDArray
 from crescando.client.bulk.row_notes import encode_notes
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import place_rows
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.runs import RunLengthColumn
-from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.partitioner import partitioner_of
-from crescando.engine.statement.ranges import RANGES_MAX, ranges_of_positions
-from crescando.engine.statement.row_keys import RING_COLUMN, is_placed_at_random
-from crescando.engine.statement.shape import Column, Scalar
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.runs import RunLengthColumn
+from crescando.compute.statement.encoded_rows import EncodedRows, EncodedValues
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.partitioner import partitioner_of
+from crescando.compute.statement.ranges import RANGES_MAX, ranges_of_positions
+from crescando.compute.statement.row_keys import RING_COLUMN, is_placed_at_random
+from crescando.compute.statement.shape import Column, Scalar
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.values.columns import RowSplit, null_column, split_column
 from crescando.schema import CustomPartition, DataType, TableSchema

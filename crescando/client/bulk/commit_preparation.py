@@ -9,8 +9,8 @@ from crescando.client.bulk.tickets import LoadTicket
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.preparation import Preparation
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.load_steps import REMOVALS
-from crescando.engine.statement.shape import Kind, MergeShape
+from crescando.compute.statement.load_steps import REMOVALS
+from crescando.compute.statement.shape import Kind, MergeShape
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING

@@ -11,7 +11,7 @@ from crescando.client.bulk.staged_rows import Share
 from crescando.client.bulk.tickets import PartReceipt
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.load_steps import PARTITION_MAX, REMOVALS
+from crescando.compute.statement.load_steps import PARTITION_MAX, REMOVALS
 from crescando.engine.write_results import Count
 from crescando.schema import TableSchema
 

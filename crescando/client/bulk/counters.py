@@ -21,7 +21,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import CrescandoError
 from crescando.expressions.binder.template import Prepared, Template
 from crescando.expressions.expression import ColumnName

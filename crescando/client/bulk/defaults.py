@@ -20,7 +20,7 @@ from crescando.client.execution.defaults import (
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generated import generated_columns
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import check_nullable, concatenate, take
 from crescando.schema import DataType

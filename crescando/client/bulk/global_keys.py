@@ -22,10 +22,10 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.load_steps import LoadCount
-from crescando.engine.statement.partition import U64
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.load_steps import LoadCount
+from crescando.compute.statement.partition import U64
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, GlobalKeyLoadConflictError
 from crescando.schema import TableSchema

@@ -54,11 +54,11 @@ from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, result_steps
 from crescando.common.threads import Future, Mutex
+from crescando.compute.statement.load_steps import PARTITION_MAX, LoadCount
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine import preparing
 from crescando.engine.digest import digest_columns
-from crescando.engine.statement.load_steps import PARTITION_MAX, LoadCount
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import (
     LOAD_PARTLY,

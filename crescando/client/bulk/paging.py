@@ -21,7 +21,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Column, encode_parameters
+from crescando.compute.statement.shape import Column, encode_parameters
 from crescando.errors import SnapshotExpiredError
 from crescando.expressions.expression import Expr
 from crescando.protocol.pins import FetchPinned, PinFault, PinnedRows, PinReplicas, PinResponse

@@ -20,12 +20,12 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import OUTAGE_S, Deadline, completion_steps, outage_limit_s, wait
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine import guard
-from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.compute import guard
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Column, JoinShape, Shape, encode_parameters
 from crescando.engine.read_failures import failed_at
 from crescando.engine.row_hashes import hash_columns
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Column, JoinShape, Shape, encode_parameters
 from crescando.errors import (
     CrescandoError,
     DeadlineError,

@@ -29,8 +29,8 @@ from crescando.client.futures.waiting import Deadline, checked_timeout, result_s
 from crescando.common.clock import time
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future
-from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.shape import Shape, decode_parameters, encode_parameters
+from crescando.compute.statement.ranges import intersect
+from crescando.compute.statement.shape import Shape, decode_parameters, encode_parameters
 from crescando.errors import (
     CrescandoError,
     DeadlineError,

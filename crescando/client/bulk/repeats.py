@@ -21,7 +21,7 @@ from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.data.intake import TypedRows
 from crescando.common.logs import get_logger
-from crescando.engine.kernels.strings import mix
+from crescando.compute.kernels.strings import mix
 from crescando.engine.row_hashes import hash_columns
 from crescando.errors import JobConflictError, JobDifference, job_label
 from crescando.protocol.loads import RESTORE_JOB

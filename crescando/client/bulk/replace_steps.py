@@ -8,8 +8,8 @@ from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.errors import LoadConflictError, QueryMemoryError, ReadFailedError
 from crescando.protocol.requests import Request
 from crescando.schema import DataType, TableSchema

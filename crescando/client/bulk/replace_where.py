@@ -12,11 +12,11 @@ import msgspec
 
 from crescando.client.data.column_rows import ColumnRows
 from crescando.common.dates import dt
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.evaluate import matches
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.load_steps import Deletion
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.expressions.evaluate import matches
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.load_steps import Deletion
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.validate import columns_of
 from crescando.errors import ConstraintError, PredicateError, StatementError
 from crescando.expressions.binder.arguments import Where, predicate_of

@@ -15,8 +15,8 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.schema import DataType
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.distinct import equality_keys, factorise
-from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.distinct import equality_keys, factorise
+from crescando.compute.expressions.values import from_column
+from crescando.compute.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.expressions.values.columns import concatenate, take
 from crescando.schema import TableSchema
 

@@ -15,7 +15,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future, in_one_step
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, StatementError
 from crescando.protocol.pins import CLOSED, PinReplicas
 from crescando.protocol.requests import Request

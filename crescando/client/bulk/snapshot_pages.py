@@ -31,9 +31,9 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
 from crescando.common.scopes import covers, merged
 from crescando.common.threads import Future
-from crescando.engine import guard
-from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.shape import JoinShape
+from crescando.compute import guard
+from crescando.compute.statement.ranges import intersect
+from crescando.compute.statement.shape import JoinShape
 from crescando.errors import (
     ClosedError,
     DeadlineError,

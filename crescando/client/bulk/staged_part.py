@@ -30,9 +30,9 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.execution.partitioners import require_unstored
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Deadline, Steps, block_all, checked_timeout, timeout_error, wait
-from crescando.engine.statement.load_steps import ATTEMPT_MAX
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.compute.statement.load_steps import ATTEMPT_MAX
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.errors import (
     CrescandoError,
     LoadGoneError,

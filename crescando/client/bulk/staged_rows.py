@@ -17,9 +17,9 @@ from crescando.client.bulk.stored_rows import Residue
 from crescando.client.bulk.tickets import PartReceipt
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import positions_in
+from crescando.compute.statement.shape import Column
 from crescando.engine.load_state import pack_attempt
 from crescando.engine.staged_pins import ATTEMPT, ROW
-from crescando.engine.statement.shape import Column
 from crescando.expressions.expression import ColumnName, Expr
 from crescando.schema import DataType
 

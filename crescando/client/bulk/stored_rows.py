@@ -20,8 +20,8 @@ from crescando.client.execution.merge import merged_groups, rows_answer
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag, Hashes, HashSet, hashes_of
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Prepared, Template
 from crescando.expressions.expression import ColumnName, Expr, call, param

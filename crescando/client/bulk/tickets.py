@@ -15,7 +15,7 @@ from crescando.catalog.jobs import Fingerprint
 from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.data.sources import is_generated
-from crescando.engine.statement.load_steps import PARTITION_MAX
+from crescando.compute.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LoadBegin
 from crescando.schema import TableSchema

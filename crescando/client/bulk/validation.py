@@ -32,7 +32,7 @@ from crescando.client.integrity.key_changes import (
 )
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import ColumnName, Expr, call, connect
 from crescando.schema import TableSchema
 

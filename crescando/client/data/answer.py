@@ -15,9 +15,9 @@ from crescando.client.data.frame_types import FrameTypes, converted_pages
 from crescando.client.data.paged import Page, PagedBlock
 from crescando.client.data.pandas import converted_values, frame
 from crescando.client.data.room import array_bytes, frame_bytes, require_room, row_bytes
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.shape import Column
 from crescando.errors import UnknownColumnError, counted
 from crescando.expressions.values.columns import take
 from crescando.protocol.narrowing import widened

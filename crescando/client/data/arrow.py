@@ -15,15 +15,15 @@ import numpy as np
 
 from crescando.client.data.arrow_stored import large_type, stored_arrow
 from crescando.client.data.sources import normalise_column
+from crescando.compute import kernels
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.string_heap import StringArray, shrink_offsets
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.expressions.decimal128 import from_decimal128
+from crescando.compute.kernels.string_codes import NO_MASK, factorize_strings
+from crescando.compute.kernels.strings import compact_codes
+from crescando.compute.statement.shape import Column
 from crescando.datatypes.intervals import Interval
-from crescando.engine import kernels
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import StringArray, shrink_offsets
-from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.expressions.decimal128 import from_decimal128
-from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
-from crescando.engine.kernels.strings import compact_codes
-from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import (
     Mask,

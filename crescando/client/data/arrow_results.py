@@ -10,16 +10,16 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.arrow_stored import expanded_bytes, large_type, stored_arrow
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.decimal128 import to_decimal128
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.shape import Column
 from crescando.datatypes import intervals
 from crescando.datatypes.array_literals import Shifted
 from crescando.datatypes.arrays import LAYOUTS
 from crescando.datatypes.registry import PRECISION_MAX
 from crescando.datatypes.temporal.units import DAY
 from crescando.datatypes.vardecimal import VARDECIMAL, scale_of
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.decimal128 import to_decimal128
-from crescando.engine.expressions.values import to_column
-from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.narrowing import widened

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.decimals import arrow_decimals
 from crescando.schema import DataType
 

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame, RowSource
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.unpacked import value_of
-from crescando.engine.expressions.values import Value, from_column
-from crescando.engine.statement.shape import Column, Term
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, RowSource
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.unpacked import value_of
+from crescando.compute.expressions.values import Value, from_column
+from crescando.compute.statement.shape import Column, Term
 from crescando.schema import ColumnDef, DataType
 
 ROW_NUMBER = ColumnDef("row number", DataType.INT64, False, -100)

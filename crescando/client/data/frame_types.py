@@ -10,11 +10,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.client.data.paged import Page
+from crescando.compute.expressions import wide
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.expressions.unpacked import value_of
+from crescando.compute.statement.shape import Column
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions import wide
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.expressions.unpacked import value_of
-from crescando.engine.statement.shape import Column
 from crescando.protocol.narrowing import widened
 from crescando.schema import DataType
 

@@ -19,13 +19,13 @@ from crescando.client.data.answer import numpy_array
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.sources import normalise_column
-from crescando.engine import guard
-from crescando.engine.expressions.values import Value, concatenate, from_column, to_column
-from crescando.engine.expressions.work import WORK
-from crescando.engine.functions.vectors import aligned, constant_of, from_results
-from crescando.engine.statement import plugin_failures
-from crescando.engine.statement.functions import Cause, Types
-from crescando.engine.statement.shape import Column
+from crescando.compute import guard
+from crescando.compute.expressions.values import Value, concatenate, from_column, to_column
+from crescando.compute.expressions.work import WORK
+from crescando.compute.functions.vectors import aligned, constant_of, from_results
+from crescando.compute.statement import plugin_failures
+from crescando.compute.statement.functions import Cause, Types
+from crescando.compute.statement.shape import Column
 from crescando.errors import TypeMismatchError, counted
 from crescando.expressions.values.columns import column_from_array, column_from_list
 from crescando.schema import ColumnDef, DataType

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import column_from_arrow, column_from_dictionary, is_marked_normal
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import Mask, column_from_array, column_from_list, take

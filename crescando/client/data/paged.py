@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.narrowing import widened
 from crescando.protocol.result_block import ResultBlock, ResultPage

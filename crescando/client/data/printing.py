@@ -7,9 +7,9 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.engine import kernels
-from crescando.engine.expressions.unpacked import decoded
-from crescando.engine.statement.shape import Column
+from crescando.compute import kernels
+from crescando.compute.expressions.unpacked import decoded
+from crescando.compute.statement.shape import Column
 from crescando.protocol.result_block import ResultBlock, TupleBlock
 
 

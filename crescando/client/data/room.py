@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando.client.data.paged import Page
-from crescando.engine import guard
+from crescando.compute import guard
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.protocol.narrowing import widened_bytes

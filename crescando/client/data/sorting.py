@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.engine.columns.radix import SortKey, radix_order
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.guard import claim_whole
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.radix import SortKey, radix_order
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.guard import claim_whole
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 
 

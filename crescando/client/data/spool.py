@@ -11,7 +11,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.paged import PagedBlock
 from crescando.client.data.room import array_bytes
 from crescando.common.threads import Mutex
-from crescando.engine.statement.relations import decode_copy, encode_copy
+from crescando.compute.statement.relations import decode_copy, encode_copy
 from crescando.errors import ReadLostError
 from crescando.types import Position
 

@@ -15,7 +15,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Shape
+from crescando.compute.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
 from crescando.protocol.pins import PinCommand, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request

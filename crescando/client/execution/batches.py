@@ -9,8 +9,8 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from crescando.client.execution.merge import Finish
-from crescando.engine.statement.ranges import merge_neighbours, union
-from crescando.engine.statement.shape import Column, Kind, Row
+from crescando.compute.statement.ranges import merge_neighbours, union
+from crescando.compute.statement.shape import Column, Kind, Row
 from crescando.protocol.requests import BatchStep, Request
 from crescando.schema import TableSchema
 

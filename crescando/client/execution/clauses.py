@@ -18,18 +18,18 @@ import numpy as np
 
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
 from crescando.client.data.sorting import permuted, sort_order
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import order_keys
+from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.expressions.evaluate import matches
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.expressions.unpacked import BRIEF_ROWS_MAX, column_of, value_of
+from crescando.compute.expressions.values import Value, from_column, to_column
+from crescando.compute.scalar.terms import compile_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Column, Term
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import order_keys
-from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.expressions.evaluate import matches
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.expressions.unpacked import BRIEF_ROWS_MAX, column_of, value_of
-from crescando.engine.expressions.values import Value, from_column, to_column
-from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Column, Term
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import ColumnName, Expr, Ordering

@@ -8,7 +8,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.futures.waiting import wait
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.schema import ColumnDef
 from crescando.types import Position
 

@@ -25,9 +25,9 @@ from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.sequences import values_in_turn
 from crescando.client.futures.waiting import Steps
 from crescando.common.dates import dt
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.shape import Column
 from crescando.errors import (
     CrescandoError,
     NotSupportedError,

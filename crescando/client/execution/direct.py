@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.futures.pending import Pending
-from crescando.engine.statement.row_errors import LARGE_RESULT, NO_MEMORY, LargeResultError
-from crescando.engine.statement.shape import Shape
+from crescando.compute.statement.row_errors import LARGE_RESULT, NO_MEMORY, LargeResultError
+from crescando.compute.statement.shape import Shape
 from crescando.errors import QueryMemoryError
 
 Reads = Sequence[tuple[Shape, tuple[Any, ...]]]

@@ -52,8 +52,8 @@ from crescando.common.forks import MARK, process_mark
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
 from crescando.common.threads import Future, Mutex, in_one_step, is_only_thread
-from crescando.engine.functions import plugins
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.compute.functions import plugins
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import (
     LOCKED,
     ClosedError,

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import columns_in
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.data.intake import TypedRows
-from crescando.engine.expressions.values import to_column
-from crescando.engine.scalar.terms import prepare_assignment
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.partition import position_of, ring_positions, with_positions
-from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.row_errors import sqlstate_of
-from crescando.engine.statement.shape import Apply, Column, Row
+from crescando.compute.expressions.values import to_column
+from crescando.compute.scalar.terms import prepare_assignment
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.partition import position_of, ring_positions, with_positions
+from crescando.compute.statement.ranges import ranges_of_positions
+from crescando.compute.statement.row_errors import sqlstate_of
+from crescando.compute.statement.shape import Apply, Column, Row
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.parser import parse_where

@@ -18,9 +18,9 @@ from crescando.client.execution.claims import (
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.partition import position_of, ring_positions, with_positions
-from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Row
+from crescando.compute.statement.partition import position_of, ring_positions, with_positions
+from crescando.compute.statement.ranges import ranges_of_positions
+from crescando.compute.statement.shape import Row
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange

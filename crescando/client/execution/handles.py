@@ -36,7 +36,7 @@ from crescando.client.futures.waiting import (
 )
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Returned
+from crescando.compute.statement.shape import Returned
 from crescando.errors import (
     DeadlineError,
     MemoryFullError,

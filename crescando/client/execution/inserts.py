@@ -33,9 +33,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.partitioners import require_partitioner
 from crescando.client.futures.waiting import wait
 from crescando.common.threads import cannot_wait
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.precisions import with_precision
-from crescando.engine.statement.partition import (
+from crescando.compute.statement.partition import (
     carries_positions,
     position_function,
     position_of,
@@ -43,8 +41,10 @@ from crescando.engine.statement.partition import (
     ring_positions,
     with_positions,
 )
-from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column, Kind, Row, Shape
+from crescando.compute.statement.ranges import ranges_of_positions
+from crescando.compute.statement.shape import Column, Kind, Row, Shape
+from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.precisions import with_precision
 from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
 from crescando.expressions.binder.arguments import Returning, returning_of

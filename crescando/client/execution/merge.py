@@ -16,9 +16,9 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
-from crescando.engine import guard
-from crescando.engine.expressions.aggregate import States, finish
-from crescando.engine.statement.shape import Column
+from crescando.compute import guard
+from crescando.compute.expressions.aggregate import States, finish
+from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
@@ -113,7 +113,7 @@ def merged_groups(outcome: ReadOutcome) -> list[Column]:
     pages: list[Any] = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
     # The pages of one scope have no group in common.
     scopes = {each.scope for each in outcome.groups}
-    from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
+    from crescando.compute.expressions.grouping import MERGING_FACTOR, merge_groups
 
     if len(pages) > 1 and (len(scopes) > 1 or () in scopes or not pages[0][1]):
         if pages[0][0] > SLICE_ROWS:

@@ -11,10 +11,10 @@ import msgspec
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Column, Returned, Shape
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.shape import Column, Returned, Shape
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError, RowsRejectedError
 from crescando.expressions.values.columns import concatenate

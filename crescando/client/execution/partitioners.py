@@ -8,7 +8,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, wait
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Kind, Parameter, Scalar, Shape
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Kind, Parameter, Scalar, Shape
 from crescando.errors import DeadlineError, PluginError
 from crescando.expressions.parameters import literal_type
 from crescando.protocol.requests import Request, SchemaChanged

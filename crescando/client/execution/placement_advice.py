@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from crescando.common.logs import get_logger
-from crescando.engine.statement.relations import Relation, on_table
-from crescando.engine.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
+from crescando.compute.statement.relations import Relation, on_table
+from crescando.compute.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.sql.printer import quoted_name

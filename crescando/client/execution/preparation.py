@@ -16,7 +16,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Kind, MergeShape, encode_parameters
+from crescando.compute.statement.shape import Kind, MergeShape, encode_parameters
 from crescando.errors import MEMORY_FULL, ClosedError, MemoryFullError, QueryMemoryError
 from crescando.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare
 from crescando.protocol.requests import BatchStep, Request

@@ -6,7 +6,7 @@ Storage derives a random value from the row. `transactions.buffer.repeated_rows`
 from __future__ import annotations
 
 from crescando.client.execution.batches import BatchSource, writes_of
-from crescando.engine.statement.shape import Apply, Kind, Shape, Term
+from crescando.compute.statement.shape import Apply, Kind, Shape, Term
 from crescando.expressions.draws import DRAWS
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from crescando.engine.statement.shape import JoinShape, Kind
+from crescando.compute.statement.shape import JoinShape, Kind
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, Scope

@@ -9,7 +9,7 @@ from typing import Any, NoReturn, cast
 from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.futures.waiting import DefaultTimeout, Steps
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.protocol.requests import Request
 

@@ -15,13 +15,13 @@ import numpy as np
 
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.feeds.subscription import Delta, Subscription
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.distinct import factorise
+from crescando.compute.expressions.evaluate import evaluate, matches
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events, key_numbers
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.distinct import factorise
-from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import make_plan
 from crescando.expressions.values.columns import take
 from crescando.protocol.requests import ResultBlock, ResultPage

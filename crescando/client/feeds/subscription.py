@@ -19,9 +19,9 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column
 from crescando.engine.changes import key_numbers
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.expressions.values.columns import concatenate, take
 from crescando.protocol.feeds import row_layout

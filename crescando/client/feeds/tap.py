@@ -21,8 +21,8 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.changes import Events
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     ClosedError,
     OperationError,

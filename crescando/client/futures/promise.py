@@ -18,7 +18,7 @@ from typing import Any, Protocol
 import msgspec
 
 from crescando.common.threads import Future, new_mutex
-from crescando.engine.guard import GUARD, unguarded
+from crescando.compute.guard import GUARD, unguarded
 
 
 class Waitable(Protocol):

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique, columns_in, quoted
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.integrity.violations import unsatisfied
-from crescando.engine.expressions.evaluate import matches
-from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.shape import Apply, Column, Term
+from crescando.compute.expressions.evaluate import matches
+from crescando.compute.scalar.terms import compile_term
+from crescando.compute.statement.shape import Apply, Column, Term
 from crescando.errors import ConstraintError, PredicateError, SpecError, StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import (

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import ForeignKey, columns_in
 from crescando.client.execution.generated import formulas_of, generated_columns
 from crescando.client.integrity.checks import canonical_expression
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import ReadFailedError, SpecError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
 

@@ -14,10 +14,10 @@ from numpy.typing import NDArray
 
 from crescando.catalog.constraints import Key, Unique
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import Value, from_column
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.expressions.values import Value, from_column
+from crescando.compute.statement.shape import Column
 from crescando.schema import DataType, TableSchema
 
 Columns = Mapping[str, Column]

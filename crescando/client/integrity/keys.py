@@ -10,13 +10,13 @@ import numpy as np
 from crescando.catalog.constraints import Unique
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.local_rows import hashable
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.evaluate import matches
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.expressions.values import to_column
-from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Apply, Column, Parameter, Term
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.evaluate import matches
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.expressions.values import to_column
+from crescando.compute.scalar.terms import compile_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Apply, Column, Parameter, Term
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.parameters import literal_type
 from crescando.expressions.parser import parse_where

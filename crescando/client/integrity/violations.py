@@ -7,9 +7,9 @@ from typing import Any
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique
 from crescando.client.integrity.keys import ComputedKey, with_nulls
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import sqlstate_of
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import sqlstate_of
 from crescando.errors import LOCKED, ConflictError, ConstraintError
 from crescando.schema import TableSchema
 

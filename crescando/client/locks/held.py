@@ -15,7 +15,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import Asker, encode
 from crescando.client.locks.questions import Questions, Reply
 from crescando.client.locks.state import LockState, RowKeys
-from crescando.engine.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import Mask
 from crescando.locking.messages import Question
 from crescando.locking.modes import LockStrength
 

@@ -12,7 +12,7 @@ from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
-from crescando.engine import guard
+from crescando.compute import guard
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.delegate import Trial
 from crescando.locking.messages import Granted, LoggedLock, marker_of

@@ -16,7 +16,7 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
 from crescando.common.threads import Future, is_main_thread, new_mutex
-from crescando.engine.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import Mask
 from crescando.errors import ConflictError
 from crescando.locking.delegate import LockDelegate
 from crescando.locking.messages import Granted

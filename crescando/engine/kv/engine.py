@@ -12,6 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.compute.expressions.aggregate import accumulator_of
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.scalar.operators import canonical
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry, last_position, singles
+from crescando.compute.statement.owned_ranges import check_owned, checked_ranges
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.base import (
     AccessPath,
     Cancelled,
@@ -26,17 +34,9 @@ from crescando.engine.base import (
 )
 from crescando.engine.changes import Captured
 from crescando.engine.digest import digest_columns
-from crescando.engine.expressions.aggregate import accumulator_of
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.range_snapshot import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.position_samples import PositionSample
-from crescando.engine.scalar.operators import canonical
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, last_position, singles
-from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_batches import WriteBatchFailures, atomic_units

@@ -1,6 +1,6 @@
 """Bulk loads in the reference engine: rows are staged in dicts, then applied row by row in one commit step.
 
-`engine.statement.load_steps` specifies the steps, and `LoadExecutor` checks them before calling this code.
+`compute.statement.load_steps` specifies the steps, and `LoadExecutor` checks them before calling this code.
 """
 
 from __future__ import annotations
@@ -12,21 +12,16 @@ from typing import Any, Self
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.engine.base import TransferChunk
-from crescando.engine.columns.system_columns import (
+from crescando.compute.columns.system_columns import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
     STAGED_ATTEMPT,
     STAGED_ROW,
 )
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.rows import Key, KvRow
-from crescando.engine.kv.table import KvTable, hashable_key, in_scope, reported_key, sort_key
-from crescando.engine.load_executor import LoadExecutor, StepCounts
-from crescando.engine.load_state import pack_attempt, pack_row
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.load_steps import (
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.load_steps import (
     REMOVALS,
     Begin,
     Commit,
@@ -40,8 +35,13 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.partition import row_positions
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.partition import row_positions
+from crescando.compute.statement.shape import Column
+from crescando.engine.base import TransferChunk
+from crescando.engine.kv.rows import Key, KvRow
+from crescando.engine.kv.table import KvTable, hashable_key, in_scope, reported_key, sort_key
+from crescando.engine.load_executor import LoadExecutor, StepCounts
+from crescando.engine.load_state import pack_attempt, pack_row
 from crescando.engine.validate import validate_staged
 from crescando.engine.write_results import Rejection
 from crescando.errors import InvariantError

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.operations import DataEntry
+from crescando.compute.statement.shape import Operation, Shape
 from crescando.engine.base import Cancelled, Engine, ReadFault, Results, Strips
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.range_snapshot import VALUE_BYTES
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read, subrange_of
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.operations import DataEntry
-from crescando.engine.statement.shape import Operation, Shape
 from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.errors import StatementError
 from crescando.schema import TableSchema

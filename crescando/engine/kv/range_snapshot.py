@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
 from crescando.engine.base import TransferChunk
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
 from crescando.engine.validate import validate_chunk
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema

@@ -15,18 +15,18 @@ from typing import Any
 
 import numpy as np
 
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.scalar.operators import canonical, is_nan
+from crescando.compute.scalar.terms import Compiled, cast_for_column, compile_term, smallest_cause
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.partition import carries_positions, row_positions
+from crescando.compute.statement.ranges import key_constant, number_of
+from crescando.compute.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape, Term
 from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.rows import Heap, Key, KvRow
 from crescando.engine.plan import ShapePlan
 from crescando.engine.position_samples import PositionSample, RowChooser
-from crescando.engine.scalar.operators import canonical, is_nan
-from crescando.engine.scalar.terms import Compiled, cast_for_column, compile_term, smallest_cause
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.partition import carries_positions, row_positions
-from crescando.engine.statement.ranges import key_constant, number_of
-from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape, Term
 from crescando.engine.write_batches import STEP_ROWS
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import InvariantError

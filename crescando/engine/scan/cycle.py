@@ -20,12 +20,13 @@ from functools import partial
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import RowFrame, Selection
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.string_work import chunks
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.statement.shape import ATOMIC
 from crescando.engine.base import Cancelled
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowFrame, Selection
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.string_work import chunks
-from crescando.engine.guard import GUARD, call_with
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.cycle_guard import CycleGuard
@@ -49,7 +50,6 @@ from crescando.engine.scan.write.rehearsal import rehearse
 from crescando.engine.scan.write.replay import WriteReplay, updated_columns
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.scan.write.writer import RowWriter, WriteTally
-from crescando.engine.statement.shape import ATOMIC
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange

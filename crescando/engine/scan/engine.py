@@ -32,7 +32,41 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.common.segment_format import Layout
-from crescando.engine import kernels
+from crescando.compute import kernels
+from crescando.compute.columns.buffers import IncomingBuffer
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.functions.cache import RESULTS
+from crescando.compute.statement.load_steps import Begin, Commit, LoadStep, Stage, deletion_of
+from crescando.compute.statement.operations import (
+    DataEntry,
+    Entry,
+    Interleaved,
+    OperationArrays,
+    Operations,
+    by_shape,
+    is_join,
+    last_position,
+    merge,
+    singles,
+)
+from crescando.compute.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
+from crescando.compute.statement.relations import JoinRefusedError
+from crescando.compute.statement.row_errors import JOINS_OVERLOADED
+from crescando.compute.statement.shape import (
+    ATOMIC,
+    Column,
+    CopyShape,
+    JoinShape,
+    Kind,
+    MergeShape,
+    Operation,
+    Row,
+    Shape,
+    reads_other_table,
+)
 from crescando.engine.atomic_writes import Trial, as_executed, rejections_of
 from crescando.engine.base import (
     Cancelled,
@@ -46,13 +80,7 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.changes import Captured
-from crescando.engine.columns.buffers import IncomingBuffer
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.functions.cache import RESULTS
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.memory import UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.parallel import SERIAL, Workers
@@ -89,34 +117,6 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.splitting import LargeWritesFound, split
-from crescando.engine.statement.load_steps import Begin, Commit, LoadStep, Stage, deletion_of
-from crescando.engine.statement.operations import (
-    DataEntry,
-    Entry,
-    Interleaved,
-    OperationArrays,
-    Operations,
-    by_shape,
-    is_join,
-    last_position,
-    merge,
-    singles,
-)
-from crescando.engine.statement.owned_ranges import WHOLE, check_owned, checked_ranges, coverage
-from crescando.engine.statement.relations import JoinRefusedError
-from crescando.engine.statement.row_errors import JOINS_OVERLOADED
-from crescando.engine.statement.shape import (
-    ATOMIC,
-    Column,
-    CopyShape,
-    JoinShape,
-    Kind,
-    MergeShape,
-    Operation,
-    Row,
-    Shape,
-    reads_other_table,
-)
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
 from crescando.engine.storage.table import GC_CHANGES_MIN, ScanTable

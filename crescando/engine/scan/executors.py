@@ -21,7 +21,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
-from crescando.engine import kernels
+from crescando.compute import kernels
+from crescando.compute.statement.operations import DataEntry, Entry, Operations, singles
+from crescando.compute.statement.shape import JoinShape, Kind, Operation, Shape
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan import pacing
 from crescando.engine.scan.generations import PendingScan, reserves_keys
@@ -29,8 +31,6 @@ from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.programs.launcher import Read
 from crescando.engine.scan.programs.prepared import FIXED_WORK, REUSING_SHARE_MIN, PreparedShape, names_keys
 from crescando.engine.scan.shapes import KnownShape, Shapes, Tables
-from crescando.engine.statement.operations import DataEntry, Entry, Operations, singles
-from crescando.engine.statement.shape import JoinShape, Kind, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 
 PROGRAM_ROWS_MIN = 1 << 15

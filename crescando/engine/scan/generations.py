@@ -23,13 +23,13 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
+from crescando.compute.statement.operations import DataEntry, Operations, by_shape, last_position
+from crescando.compute.statement.row_errors import SCAN_FAULT
+from crescando.compute.statement.shape import Column, Kind, Operation, Row
 from crescando.engine.base import Cancelled, DeferredScan, Lane, Results
 from crescando.engine.memory import UNLIMITED, Pool, Reservation
 from crescando.engine.scan.match.sampling import SampledTable, Statistics, TableSample
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.operations import DataEntry, Operations, by_shape, last_position
-from crescando.engine.statement.row_errors import SCAN_FAULT
-from crescando.engine.statement.shape import Column, Kind, Operation, Row
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.types import ProcessId

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
-from crescando.engine.expressions.work import BYTES_PER_CALL, WORK
-from crescando.engine.functions.plugins import is_plugin
-from crescando.engine.functions.vectors import interpreted
+from crescando.compute.expressions.work import BYTES_PER_CALL, WORK
+from crescando.compute.functions.plugins import is_plugin
+from crescando.compute.functions.vectors import interpreted
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.storage.segment import Block

@@ -17,8 +17,11 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, cast
 
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.operations import DataEntry
+from crescando.compute.statement.owned_ranges import NONE, coverage
+from crescando.compute.statement.shape import JoinShape, Operation, Shape
 from crescando.engine.base import Cancelled, Results, StreamingRead
-from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.narrowed_snapshot import NarrowedSnapshot
@@ -26,9 +29,6 @@ from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.states import TableState
-from crescando.engine.statement.operations import DataEntry
-from crescando.engine.statement.owned_ranges import NONE, coverage
-from crescando.engine.statement.shape import JoinShape, Operation, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.engine.validate import columns_of, terms_of

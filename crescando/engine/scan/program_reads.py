@@ -19,6 +19,10 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.compute.statement.operations import by_shape
+from crescando.compute.statement.relations import NO_JOINS
+from crescando.compute.statement.row_errors import LARGE_RESULT, SCAN_FAULT
+from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Cancelled, Lane, Partials, Results
 from crescando.engine.memory import Reservation
 from crescando.engine.parallel import Workers
@@ -30,10 +34,6 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.prepared import PreparedShape, record_programs
 from crescando.engine.scan.programs.states import Lease, TableState
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.operations import by_shape
-from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.row_errors import LARGE_RESULT, SCAN_FAULT
-from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 ROUND_WORK, READ_WORK_MIN, READ_WORK_MAX = 6_000_000, 300_000, 3_000_000

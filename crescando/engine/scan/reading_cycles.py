@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.row_errors import MEMORY_DENIED
 from crescando.engine.memory import NoRoomError, Reservation
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.cycle_guard import ReadsCancelled
@@ -13,7 +14,6 @@ from crescando.engine.scan.generations import CycleRun
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.working_memory import MemoryExceeded, MemoryGuard, halve
-from crescando.engine.statement.row_errors import MEMORY_DENIED
 from crescando.errors import QueryMemoryError
 
 if TYPE_CHECKING:

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.operations import OperationArrays
+from crescando.compute.statement.row_errors import MEMORY_DENIED
+from crescando.compute.statement.shape import Operation, column_of
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.paging import PAGE_BYTES
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.statement.row_errors import MEMORY_DENIED
-from crescando.engine.statement.shape import Operation, column_of
 from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
 from crescando.errors import QueryMemoryError

@@ -9,7 +9,10 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from crescando.engine.expressions import string_cost
+from crescando.compute.expressions import string_cost
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.row_keys import with_row_key
+from crescando.compute.statement.shape import Apply, JoinShape, Kind, Shape, Term
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
@@ -17,9 +20,6 @@ from crescando.engine.scan.fast_paths.row_inserts import RowInsert
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.reuse.kept import KeptResults
 from crescando.engine.scan.programs.states import TableStates
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.row_keys import with_row_key
-from crescando.engine.statement.shape import Apply, JoinShape, Kind, Shape, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, columns_of, terms_of
 from crescando.errors import StatementError

@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import both_valid
+from crescando.compute.guard import GUARD, call_with
 from crescando.engine.base import Cancelled
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import both_valid
-from crescando.engine.guard import GUARD, call_with
 from crescando.engine.scan.cycle_guard import CycleGuard
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine.expressions.constants import Constants
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.statement.shape import Shape
 from crescando.engine.memory import Reservation
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 

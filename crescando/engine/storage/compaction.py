@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.stale_rows import StaleRows

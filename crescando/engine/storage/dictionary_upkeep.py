@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary import Dictionary
 from crescando.engine.storage import string_cleanup
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.string_cleanup import StringCleanup

@@ -12,14 +12,14 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import ColumnData, EncodedColumn
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.strings import compact_codes
-from crescando.engine.statement.shape import Column
+from crescando.compute import kernels
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.encoded import ColumnData, EncodedColumn
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.kernels.strings import compact_codes
+from crescando.compute.statement.shape import Column
 from crescando.engine.storage.segment_data import SegmentData
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable, StagedRows

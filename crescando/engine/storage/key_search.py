@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, expand_ranges, order_keys
+from crescando.compute.columns.sort_keys import I64, expand_ranges, order_keys
 from crescando.engine.storage.locator import TAIL_ROWS, hash_keys
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_data import U64

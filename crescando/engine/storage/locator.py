@@ -14,8 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.descriptor import Descriptor
-from crescando.engine.columns.sort_keys import I64, expand_ranges, order_keys
+from crescando.compute.columns.descriptor import Descriptor
+from crescando.compute.columns.sort_keys import I64, expand_ranges, order_keys
 from crescando.engine.storage.segment_data import SegmentData
 
 TAIL_ROWS = 1 << 13

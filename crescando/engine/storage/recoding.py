@@ -6,7 +6,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.stale_rows import StaleRows
 from crescando.schema import DataType

@@ -17,13 +17,13 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sequential_codes import SequentialCodes
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.columns.system_columns import descriptor_indexes
-from crescando.engine.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
-from crescando.engine.statement.shape import column_of
+from crescando.compute import kernels
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sequential_codes import SequentialCodes
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.columns.system_columns import descriptor_indexes
+from crescando.compute.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
+from crescando.compute.statement.shape import column_of
 from crescando.engine.storage import zones
 from crescando.engine.storage.key_search import find_keys, left_unindexed
 from crescando.engine.storage.locator import TAIL_ROWS, hash_key

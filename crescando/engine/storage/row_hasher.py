@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.partition import hash_strings
 from crescando.engine.row_hashes import U64, HashedColumn, hash_values
-from crescando.engine.statement.partition import hash_strings
 from crescando.engine.storage.segment_data import SegmentData
 from crescando.engine.storage.table import ScanTable
 

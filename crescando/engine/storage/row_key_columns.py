@@ -9,9 +9,9 @@ import weakref
 
 import numpy as np
 
-from crescando.engine.columns.descriptor import DescribedColumns, Descriptor
-from crescando.engine.columns.encoded import ColumnData
-from crescando.engine.columns.system_columns import RING_POSITION, STORED_IDS
+from crescando.compute.columns.descriptor import DescribedColumns, Descriptor
+from crescando.compute.columns.encoded import ColumnData
+from crescando.compute.columns.system_columns import RING_POSITION, STORED_IDS
 from crescando.engine.storage.segment_data import SegmentData
 from crescando.schema import DataType
 

@@ -7,9 +7,9 @@ from itertools import accumulate, pairwise
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import GatherSource
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.frame import GatherSource
+from crescando.compute.expressions.values import Value
 from crescando.engine.storage.segment import Block, Segment
 
 

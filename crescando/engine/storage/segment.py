@@ -19,24 +19,24 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.derived_positions import PositionRule
-from crescando.engine.columns.descriptor import DescribedColumns, Descriptor
-from crescando.engine.columns.dictionary import Dictionary, code_dtype
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import BitColumn, ColumnData, EncodedColumn, describe_column
-from crescando.engine.columns.frame_of_reference import (
+from crescando.compute.columns.derived_positions import PositionRule
+from crescando.compute.columns.descriptor import DescribedColumns, Descriptor
+from crescando.compute.columns.dictionary import Dictionary, code_dtype
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.encoded import BitColumn, ColumnData, EncodedColumn, describe_column
+from crescando.compute.columns.frame_of_reference import (
     FrameOfReference,
     can_encode,
     choose_encoding,
     placeholder,
 )
-from crescando.engine.columns.runs import RunLengthColumn
-from crescando.engine.columns.sequential_codes import SequentialCodes
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import HIDDEN_ORDINAL
-from crescando.engine.expressions.frame import GatherSource
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.rows import COLUMNS, KEYED_ROWS, N_COLUMNS
+from crescando.compute.columns.runs import RunLengthColumn
+from crescando.compute.columns.sequential_codes import SequentialCodes
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import HIDDEN_ORDINAL
+from crescando.compute.expressions.frame import GatherSource
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.rows import COLUMNS, KEYED_ROWS, N_COLUMNS
 from crescando.engine.storage import zones
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
@@ -822,7 +822,7 @@ class _FrozenSegment(Segment):
 
 
 class Block(GatherSource):
-    """A slice of a segment that is scanned as a unit; a column source for `engine.expressions.frame`."""
+    """A slice of a segment that is scanned as a unit; a column source for `compute.expressions.frame`."""
 
     __slots__ = ("_cache", "dictionaries", "segment", "start", "stop", "types")
 

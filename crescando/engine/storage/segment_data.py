@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.derived_positions import DerivedPositions, PositionRule
-from crescando.engine.columns.encoded import BitColumn, ColumnData, column_buffers
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.statement.owned_ranges import in_scope
+from crescando.compute.columns.derived_positions import DerivedPositions, PositionRule
+from crescando.compute.columns.encoded import BitColumn, ColumnData, column_buffers
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.statement.owned_ranges import in_scope
 from crescando.types import Scope
 
 U64 = NDArray[np.uint64]

@@ -19,14 +19,14 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.derived_positions import PositionRule
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import take_encoded
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value
-from crescando.engine.statement.encoded_rows import EncodedValues
-from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
+from crescando.compute.columns.derived_positions import PositionRule
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.frame_of_reference import take_encoded
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.encoded_rows import EncodedValues
+from crescando.compute.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
 from crescando.engine.storage.compaction import Compaction
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.splits import Split

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cached_property
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dictionary_view import DictionaryView
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary_view import DictionaryView
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable

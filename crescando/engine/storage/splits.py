@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import Mask
 from crescando.engine.storage.segment import Segment
 from crescando.types import KeyRange
 

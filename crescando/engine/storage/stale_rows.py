@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.engine.storage.segment import Segment
 
 

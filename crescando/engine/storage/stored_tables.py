@@ -15,11 +15,10 @@ import numpy as np
 from msgspec.structs import replace
 
 import crescando.common.segment_format as stored
-from crescando.engine.base import StoredTable
-from crescando.engine.columns.buffers import IncomingBuffer, OutgoingBuffers, bitmap_bytes, require
-from crescando.engine.columns.dictionary import Lineage
-from crescando.engine.columns.encoded import BitColumn, ColumnData
-from crescando.engine.columns.stored import (
+from crescando.compute.columns.buffers import IncomingBuffer, OutgoingBuffers, bitmap_bytes, require
+from crescando.compute.columns.dictionary import Lineage
+from crescando.compute.columns.encoded import BitColumn, ColumnData
+from crescando.compute.columns.stored import (
     APPENDABLE,
     check_codes,
     read_column,
@@ -27,9 +26,10 @@ from crescando.engine.columns.stored import (
     write_column,
     write_strings,
 )
+from crescando.compute.statement.load_steps import LoadRecords
+from crescando.compute.statement.owned_ranges import NONE, WHOLE, coverage
+from crescando.engine.base import StoredTable
 from crescando.engine.parallel import Workers, workers_for
-from crescando.engine.statement.load_steps import LoadRecords
-from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage
 from crescando.engine.storage.segment import Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MAX, SegmentSet
 from crescando.engine.storage.table import ScanTable

@@ -15,9 +15,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import I32, Dictionary
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import both_valid
+from crescando.compute.columns.dictionary import I32, Dictionary
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import both_valid
 from crescando.engine.storage.recoding import RecodedColumn
 from crescando.engine.storage.segment import Segment
 

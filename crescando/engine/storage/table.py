@@ -19,18 +19,18 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.runs import RunLengthColumn
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import (
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.runs import RunLengthColumn
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
     STAGED_ATTEMPT,
     STAGED_ROW,
 )
-from crescando.engine.expressions.values import new_dictionary
-from crescando.engine.statement.load_steps import REMOVALS, Begin, LoadWrite
-from crescando.engine.statement.partition import position_rule
+from crescando.compute.expressions.values import new_dictionary
+from crescando.compute.statement.load_steps import REMOVALS, Begin, LoadWrite
+from crescando.compute.statement.partition import position_rule
 from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
 from crescando.engine.storage.row_key_columns import RowKeyTypes

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from crescando.engine.columns.encoded import BitColumn, ColumnData
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask, order_keys
+from crescando.compute.columns.encoded import BitColumn, ColumnData
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask, order_keys
 
 ZONE_ROWS = 1 << 12
 

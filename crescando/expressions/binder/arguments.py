@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import PredicateError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.template import AggregateCall, Params, ReturnedColumn, Template

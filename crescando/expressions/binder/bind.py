@@ -27,11 +27,9 @@ from msgspec.structs import replace
 
 from crescando.catalog.sources import require_current
 from crescando.common.dates import dt
-from crescando.datatypes.precisions import ROUNDING
-from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.functions import FUNCTIONS, plugins
-from crescando.engine.statement.functions import (
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.functions import FUNCTIONS, plugins
+from crescando.compute.statement.functions import (
     OPERATORS,
     TEMPORAL,
     common_type,
@@ -39,7 +37,9 @@ from crescando.engine.statement.functions import (
     is_comparable,
     result_type,
 )
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.datatypes.precisions import ROUNDING
+from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.expressions.binder import wide
 from crescando.expressions.binder.bounds import folded, is_constant

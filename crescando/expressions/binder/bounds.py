@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.scalar.terms import prepare_term
-from crescando.engine.statement.functions import TEMPORAL, Cause
-from crescando.engine.statement.shape import Apply, Parameter, Term
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.scalar.terms import prepare_term
+from crescando.compute.statement.functions import TEMPORAL, Cause
+from crescando.compute.statement.shape import Apply, Parameter, Term
 from crescando.expressions.expression import Literal
 from crescando.expressions.parameters import NOW, Rebind, Slot, Value, fill, literal_type
 from crescando.schema import DataType

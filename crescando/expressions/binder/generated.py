@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from crescando.catalog.constraints import columns_in
-from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Parameter, Term
+from crescando.compute.statement.shape import Apply, Assignment, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.schema import ColumnDef, TableSchema

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.statement.shape import Aggregate, GroupFilter, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.functions.plugins import has_call
 from crescando.engine.plan import calls_in, n_nodes
-from crescando.engine.statement.shape import Aggregate, GroupFilter, Term
 from crescando.engine.validate import group_schema, validate_group_filter
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder

@@ -1,6 +1,6 @@
 """Computes the key ranges that operations of one shape can touch, which decide where they are sent.
 
-The result is never narrower than that of `crescando.engine.statement.ranges.key_ranges`, the general path.
+The result is never narrower than that of `crescando.compute.statement.ranges.key_ranges`, the general path.
 Two common cases are faster: a predicate that does not mention the partition key covers the whole ring, and
 the positions for an equality on it are computed for a whole batch at once.
 """
@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.engine.statement.partition import position_function, positions_of
-from crescando.engine.statement.partitioner import RejectedKeyError
-from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_table
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.compute.statement.partition import position_function, positions_of
+from crescando.compute.statement.partitioner import RejectedKeyError
+from crescando.compute.statement.ranges import key_constant, key_ranges, number_of, ranges_of_table
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import TableSchema
 from crescando.sql.constant import INTEGER_RANGE
 from crescando.types import KeyRange

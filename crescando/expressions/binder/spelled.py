@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.engine.functions import FUNCTIONS
+from crescando.compute.functions import FUNCTIONS
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.parameters import Rebind
 from crescando.sql.column_input import UUID, ColumnInput, StringForm

@@ -16,10 +16,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.common.slices import yielding_slices
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.row_keys import identifying_key
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.row_keys import identifying_key
+from crescando.compute.statement.shape import (
     Aggregate,
     Assignment,
     ColumnRef,

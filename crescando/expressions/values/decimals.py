@@ -11,10 +11,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.scaled import floor_to, scale_up
-from crescando.engine.expressions.decimals import exceeds_precision, format_decimal
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.scaled import floor_to, scale_up
+from crescando.compute.expressions.decimals import exceeds_precision, format_decimal
+from crescando.compute.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.compute.expressions.values import from_column, to_column
+from crescando.compute.statement.shape import Apply, Column, Term
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions.values import from_column, to_column
-from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.schema import DataType
 from crescando.sql.constant import Constant, to_stored
 
@@ -40,6 +40,6 @@ def canonical_column(column: Column) -> Column:
     """Return the canonical form of each value."""
     if not column.type.descriptor.canonical:
         return column
-    from crescando.engine.functions.equality import canonical_values
+    from crescando.compute.functions.equality import canonical_values
 
     return to_column(canonical_values(from_column(column)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from crescando.client.execution.defaults import supplied_error
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.expressions.binder.generated import generated_error
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.bind.scope import Names, NameScope

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from crescando.engine.expressions import case
+from crescando.compute.expressions import case
 from crescando.errors import StatementError, UnknownColumnError
 from crescando.expressions.expression import CLOCKS
 from crescando.expressions.translate import check_args

@@ -9,7 +9,7 @@ import json
 
 from crescando.catalog.names import CALLED_PLUGINS
 from crescando.catalog.sources import with_option
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.query.logical.errors import ViewError
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node

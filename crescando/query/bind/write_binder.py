@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from crescando.catalog import sequences
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import NotSupportedError, TypeMismatchError, counted
 from crescando.expressions.binder.generated import generated_error
 from crescando.expressions.expression import Expr

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.column_rows import ColumnRows
-from crescando.engine.expressions.values import to_column
-from crescando.engine.statement.shape import Apply, Column, ColumnRef
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.execute.joins.columns import tables_of

@@ -8,9 +8,9 @@ from functools import partial
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
 from crescando.common.clock import perf_counter
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.expressions.values import empty, to_column
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.expressions.values import empty, to_column
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.cut.unions import appended

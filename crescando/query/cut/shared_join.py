@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.engine.statement.row_errors import LargeResultError
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
 from crescando.query.cut.plan import CutPlan

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.query.logical import plan, walk
 from crescando.query.typer import Typing

@@ -21,7 +21,7 @@ from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import await_unlocked
 from crescando.client.futures.procedures import finish_regardless
-from crescando.engine.statement.partitioner import with_fingerprint
+from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
 from crescando.expressions.expression import Identifier, resolve
 from crescando.query.bind.binder import bind

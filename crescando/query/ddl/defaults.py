@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from crescando.common.dates import dt
-from crescando.engine.expressions.python_values import python_values
+from crescando.compute.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.query.ddl.changes import with_column_changed
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -14,8 +14,8 @@ from crescando.catalog.names import BUILT_IN_DATABASES, DATABASE, SCHEMA, SEQUEN
 from crescando.catalog.namespaces import namespaces_of
 from crescando.catalog.sequences import SERIALS, Sequence, bounds_of, sequences_of, used_sequences
 from crescando.catalog.user_types import Domain, EnumType
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.functions.formatting import quote_ident
 from crescando.schema import (
     ColumnDef,
     CustomPartition,

@@ -17,9 +17,9 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.expressions.unpacked import column_of, concatenated, value_of
+from crescando.compute.statement.shape import Column
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import ColumnName, Literal
 from crescando.expressions.values.columns import column_from_list, take

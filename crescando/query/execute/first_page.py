@@ -9,7 +9,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, _Handle
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.row_errors import LargeResultError
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import ReadCancelledError
 
 

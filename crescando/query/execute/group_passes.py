@@ -12,16 +12,16 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.engine import guard
+from crescando.compute import guard
+from crescando.compute.columns.sort_keys import KEY_MIN
+from crescando.compute.expressions.aggregate import States, count_states, finish
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.grouping import MERGING_FACTOR, merge_groups
+from crescando.compute.expressions.values import from_column, to_column
+from crescando.compute.statement.shape import Apply, Column, Parameter, Shape, with_options
 from crescando.engine.base import Partials
-from crescando.engine.columns.sort_keys import KEY_MIN
-from crescando.engine.expressions.aggregate import States, count_states, finish
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
-from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
-from crescando.engine.statement.shape import Apply, Column, Parameter, Shape, with_options
 from crescando.errors import QueryMemoryError
 from crescando.memory.pool import POOL
 from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ReadOutcome, Request

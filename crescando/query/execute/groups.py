@@ -12,9 +12,9 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Resent, merged_groups
-from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import Column, ColumnRef, Kind, Projection, Shape
+from crescando.compute.expressions.values import from_column, sort_keys
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape
 from crescando.expressions.binder.group_filters import WantedGroups
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import DRAWS

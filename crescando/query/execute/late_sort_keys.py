@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.merge import Resent, rows_answer
-from crescando.engine.expressions.ties import ties_of
-from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.ties import ties_of
+from crescando.compute.expressions.values import from_column, sort_keys
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Call, ColumnName, Expr, Literal
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import sortable_column

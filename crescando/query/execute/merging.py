@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from crescando.engine.statement.functions import Percentile
+from crescando.compute.statement.functions import Percentile
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import (
     Call,

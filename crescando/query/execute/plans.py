@@ -17,9 +17,9 @@ from crescando.client.execution.direct import Reads
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.prepared import shared_plan
-from crescando.engine.functions import plugins
-from crescando.engine.statement.row_errors import LargeResultError
-from crescando.engine.statement.shape import Column
+from crescando.compute.functions import plugins
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError, counted
 from crescando.expressions.binder.normalize import Uncacheable
 from crescando.expressions.binder.template import Params, Prepared, Template

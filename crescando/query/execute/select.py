@@ -24,7 +24,7 @@ from crescando.client.execution.merge import Finish, count_row_answer, rows_answ
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import perf_counter
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import Column, Kind, Shape, with_options
+from crescando.compute.statement.shape import Column, Kind, Shape, with_options
 from crescando.errors import TableChangedError
 from crescando.expressions.binder.template import PLANS_MAX, AggregateCall, Params, Template
 from crescando.expressions.expression import (

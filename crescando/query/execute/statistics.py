@@ -1,6 +1,6 @@
 """Expresses variances, covariances and regressions in exact sums, which storage computes and merges.
 
-The results follow PostgreSQL's definitions. See `engine.functions.moments` for their accuracy.
+The results follow PostgreSQL's definitions. See `compute.functions.moments` for their accuracy.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Expr, Literal, Ordering
 from crescando.expressions.values.columns import concatenate, take

@@ -21,8 +21,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.sql_types import Fetches
 from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.client.locks.held import KEYS_MAX
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.plans import ParamValues

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.locking.modes import LockMode

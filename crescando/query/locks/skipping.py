@@ -9,8 +9,8 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in, without_nulls
 from crescando.client.locks.held import KEYS_MAX
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.statement.shape import Column
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.stored import by_table, identities, result_of, taken
 from crescando.query.logical.locks import Lock, LockedTable

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from crescando.client.execution.handles import StepsHandle, read_together
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import take
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.locks import Lock, LockedTable

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Literal, Ordering
 from crescando.query.logical import plan
 from crescando.query.logical.building import outputs_of, with_limit

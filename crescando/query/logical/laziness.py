@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.catalog.constraints import Unique
-from crescando.engine.functions import FUNCTIONS
+from crescando.compute.functions import FUNCTIONS
 from crescando.expressions.expression import Call, Expr, InList, references
 from crescando.query.logical import plan, walk
 from crescando.schema import TableSchema

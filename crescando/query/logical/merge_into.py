@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import outputs_of, selecting, with_window

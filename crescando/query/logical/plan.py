@@ -13,7 +13,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol, Self
 from msgspec import Struct
 from msgspec.structs import replace
 
-from crescando.engine.statement.shape import Column as ColumnValues
+from crescando.compute.statement.shape import Column as ColumnValues
 from crescando.errors import NotSupportedError, SqlError
 from crescando.expressions.exact import fold
 from crescando.expressions.expression import (

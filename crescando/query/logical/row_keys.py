@@ -1,10 +1,10 @@
-"""Lets the scan of a write's target also return the row key; see `engine.statement.row_keys`."""
+"""Lets the scan of a write's target also return the row key; see `compute.statement.row_keys`."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.row_keys import row_key_columns, with_row_key
+from crescando.compute.statement.row_keys import row_key_columns, with_row_key
 from crescando.query.logical import plan, walk
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.writes import Change

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.engine.expressions.ties import COSTLY_KEYS
+from crescando.compute.expressions.ties import COSTLY_KEYS
 from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan
 

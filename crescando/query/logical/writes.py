@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crescando.catalog.constraints import Key
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.expressions.expression import Expr
 from crescando.query.logical import plan
 from crescando.schema import ColumnDef

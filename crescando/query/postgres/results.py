@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.statement.shape import Column
 from crescando.protocol.result_block import EmptyRowBlock, ResultPage
 from crescando.sql.postgres.statements import Translated
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple, cast
 
-from crescando.engine.statement.functions import TEMPORAL, common_type
+from crescando.compute.statement.functions import TEMPORAL, common_type
 from crescando.errors import TypeMismatchError
 from crescando.expressions.exact import SCALE_MAX, compared
 from crescando.expressions.parameters import UNBOUND, Value, type_constant

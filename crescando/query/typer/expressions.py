@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 
 from msgspec import Struct
 
-from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.compute.statement.shape import ColumnRef, Term
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.exact import SCALE_MAX
 from crescando.expressions.expression import (

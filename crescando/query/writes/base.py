@@ -14,7 +14,7 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.engine.guard import unguarded
+from crescando.compute.guard import unguarded
 from crescando.errors import (
     ConflictError,
     StatementError,

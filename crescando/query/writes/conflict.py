@@ -18,9 +18,9 @@ from crescando.catalog.constraints import Key, Unique
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine import guard
-from crescando.engine.expressions.python_values import python_value, python_values
-from crescando.engine.statement.shape import STEPS_MAX, Column, Row
+from crescando.compute import guard
+from crescando.compute.expressions.python_values import python_value, python_values
+from crescando.compute.statement.shape import STEPS_MAX, Column, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.expressions.binder.template import Template
 from crescando.expressions.expression import (

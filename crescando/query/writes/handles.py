@@ -23,7 +23,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.functions import Cause
+from crescando.compute.statement.functions import Cause
 from crescando.errors import (
     CrescandoError,
     DeadlineError,

@@ -21,7 +21,7 @@ from crescando.client.execution.claims import direction
 from crescando.client.execution.local_rows import hashable
 from crescando.client.integrity.key_changes import columns_of
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.binder.template import ReturnedColumn
 from crescando.expressions.values.columns import take

@@ -29,7 +29,7 @@ from crescando.client.execution.defaults import (
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.statement.shape import Kind, Row
+from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import (
     NotSupportedError,
     TypeMismatchError,

@@ -17,11 +17,11 @@ import msgspec
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
 from crescando.common.dates import dt
+from crescando.compute.expressions.python_values import python_value
+from crescando.compute.scalar.terms import prepare_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Row, Shape
 from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.scalar.terms import prepare_term
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Row, Shape
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.fast_bind import PHYSICAL_TYPES, FastFill, decimal_units, fast_fill

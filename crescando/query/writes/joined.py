@@ -19,7 +19,7 @@ from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import (
     MemoryFullError,
     ReadFailedError,

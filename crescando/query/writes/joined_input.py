@@ -22,8 +22,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.engine.statement.row_keys import identifying_key
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.row_keys import identifying_key
+from crescando.compute.statement.shape import Column
 from crescando.errors import ReadFailedError
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.values.coercion import coerced_column

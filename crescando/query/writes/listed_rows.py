@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.functions import LOOKUP
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Parameter, Term
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.expressions.values import from_column
+from crescando.compute.statement.functions import LOOKUP
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Apply, Assignment, Column, ColumnRef, Parameter, Term
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.generated import with_generated_assignments
 from crescando.expressions.binder.sizes import checked_size

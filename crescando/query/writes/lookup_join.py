@@ -16,9 +16,9 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Parameter
 from crescando.errors import (
     ConflictError,
     ReadFailedError,

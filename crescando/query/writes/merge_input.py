@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from crescando.client.bulk.rows import Rows
 from crescando.client.data.answer import Answer
 from crescando.client.execution.defaults import default_column, default_expression
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column, Kind
 from crescando.expressions.expression import Call, Expr, InList, Literal, Placeholder
 from crescando.expressions.parameters import NOW
 from crescando.expressions.values.columns import column_from_list, take

@@ -11,7 +11,7 @@ from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, indented
 from crescando.query.execute.running import StatementRun

@@ -6,7 +6,7 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.generated import formulas_of
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import ReadFailedError
 from crescando.expressions.expression import Literal
 from crescando.expressions.parameters import NOW

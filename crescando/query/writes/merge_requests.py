@@ -20,7 +20,7 @@ from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.generated import generated_columns
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.write_results import Count
 from crescando.errors import CrescandoError, TableChangedError
 from crescando.expressions.binder.template import Params, Template

@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import MergeWriteResult, WriteResult
 from crescando.client.integrity.key_changes import Columns
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.merge_into import MergeInto

@@ -11,9 +11,9 @@ from decimal import Decimal
 from typing import Any, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
-from crescando.engine.expressions.decimals import format_decimal
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.decimals import format_decimal
+from crescando.compute.expressions.python_values import python_values
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Expr, InList, Literal, call, concatenation
 from crescando.expressions.functions import all_of, any_of, when
 from crescando.schema import DataType

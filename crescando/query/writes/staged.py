@@ -13,8 +13,8 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
 from crescando.errors import (
     MemoryFullError,

@@ -17,8 +17,8 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import columns_of, positions_in
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.shape import Kind
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.statement.shape import Kind
 from crescando.errors import StatementError
 from crescando.query.execute.one_state import stored_tables
 from crescando.query.execute.plans import ParamValues, PlanContext

@@ -13,7 +13,7 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import walk

@@ -17,7 +17,7 @@ from crescando.client.integrity.key_changes import (
     columns_of,
     positions_in,
 )
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

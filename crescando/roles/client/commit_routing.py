@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.shape import Aggregate, Kind, Parameter, Shape
+from crescando.compute.statement.shape import Aggregate, Kind, Parameter, Shape
 from crescando.protocol.commits import decode_certificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
 from crescando.routing.base import Config

@@ -28,10 +28,10 @@ from math import inf
 from operator import attrgetter
 from typing import Any
 
+from crescando.compute.statement.plugin_failures import PLUGIN_FAILURE
+from crescando.compute.statement.relations import JoinRefusedError, Lack
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.preparing import LongTable
-from crescando.engine.statement.plugin_failures import PLUGIN_FAILURE
-from crescando.engine.statement.relations import JoinRefusedError, Lack
 from crescando.engine.table_profiles import TableProfile
 from crescando.engine.write_results import Written
 from crescando.errors import (

@@ -20,9 +20,9 @@ from typing import NamedTuple
 import msgspec
 
 from crescando.common.scopes import common
+from crescando.compute.statement.relations import Relation, Stored, split_id
+from crescando.compute.statement.shape import JoinShape, Kind, Shape
 from crescando.engine.join_plan import columns_in
-from crescando.engine.statement.relations import Relation, Stored, split_id
-from crescando.engine.statement.shape import JoinShape, Kind, Shape
 from crescando.protocol.requests import Request
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
 from crescando.routing import control

@@ -27,8 +27,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.common.scopes import common, covers, merged, overlaps
-from crescando.engine.base import Failed, Results
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     ATOMIC,
     CopyShape,
     Kind,
@@ -39,6 +38,7 @@ from crescando.engine.statement.shape import (
     is_fork,
     reads_other_table,
 )
+from crescando.engine.base import Failed, Results
 from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError

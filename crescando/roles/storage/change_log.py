@@ -19,9 +19,9 @@ from dataclasses import dataclass
 import numpy as np
 
 from crescando.common.scopes import common, subtract
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.distinct import factorise
 from crescando.engine.changes import Events
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.distinct import factorise
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Scope
 

@@ -23,8 +23,8 @@ from typing import Any
 import msgspec
 
 from crescando.catalog.differences import changes
+from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.engine.base import Explained, Failed, FormerRows, Results
-from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, Usage, earliest
 from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare, Waiting
 from crescando.protocol.commits import CommitCertificate

@@ -12,6 +12,8 @@ from itertools import repeat
 from operator import attrgetter, itemgetter
 from typing import Any, cast
 
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.shape import Shape
 from crescando.engine.atomic_writes import as_executed
 from crescando.engine.base import (
     Cancelled,
@@ -23,8 +25,6 @@ from crescando.engine.base import (
     Results,
 )
 from crescando.engine.preparing import LongTable, can_prepare
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import Shape
 from crescando.roles.storage.bulk.migration_worker import (
     Barrier,
     TransferResult,

@@ -17,9 +17,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando.engine.base import Failed
-from crescando.engine.statement.relations import Lack
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.relations import Lack
+from crescando.compute.statement.shape import (
     CallPayload,
     JoinShape,
     Kind,
@@ -30,6 +29,7 @@ from crescando.engine.statement.shape import (
     decode_row,
     decode_shapes,
 )
+from crescando.engine.base import Failed
 from crescando.protocol.commits import (
     CERTIFIED,
     CommitCertificate,

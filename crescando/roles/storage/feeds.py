@@ -17,9 +17,9 @@ import msgspec
 import numpy as np
 
 from crescando.catalog.hidden import without_hidden_columns
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
-from crescando.engine.statement.shape import Column
 from crescando.protocol.feeds import FeedCut, row_layout
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.change_log import ChangeLog, Floors

@@ -23,9 +23,9 @@ from operator import attrgetter
 
 import numpy as np
 
+from crescando.compute.statement.operations import Operations
+from crescando.compute.statement.shape import Kind
 from crescando.engine.base import Failed
-from crescando.engine.statement.operations import Operations
-from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Written, split_written
 from crescando.protocol.messages import Inquire, InquiryReply, Queued
 from crescando.protocol.requests import RETURNED_BYTES_MAX

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.operations import Entry, Operations
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.types import KeyRange, ProcessId, Scope
 

@@ -19,9 +19,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+from crescando.compute.statement.load_steps import LoadWork
+from crescando.compute.statement.operations import Entry
 from crescando.engine.base import Engine, Results
-from crescando.engine.statement.load_steps import LoadWork
-from crescando.engine.statement.operations import Entry
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.routing.control import HaveLoad, MessageId, Ready, Sync
 from crescando.types import NO_POSITION, ProcessId, Scope

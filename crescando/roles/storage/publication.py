@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.statement.shape import Kind, Operation, decode_parameters, decode_row, is_fork
+from crescando.compute.statement.shape import Kind, Operation, decode_parameters, decode_row, is_fork
 from crescando.engine.validate import StaleShape, validate_fork, validate_parameters, validate_shape
 from crescando.errors import StatementError
 from crescando.protocol.commits import decode_writes

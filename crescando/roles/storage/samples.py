@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Engine
-from crescando.engine.statement.shape import Column
 from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.schema import DataType

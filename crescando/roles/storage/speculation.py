@@ -32,10 +32,10 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.common.scopes import covers
+from crescando.compute.statement.operations import Entry, Operations, singles
+from crescando.compute.statement.shape import Operation, reads_other_table
 from crescando.engine.atomic_writes import Trial, can_speculate
 from crescando.engine.base import Engine
-from crescando.engine.statement.operations import Entry, Operations, singles
-from crescando.engine.statement.shape import Operation, reads_other_table
 from crescando.engine.write_results import Written
 from crescando.roles.storage.pending_commits import PendingCommit, WrittenRanges, is_read
 from crescando.routing.control import RunVote

@@ -14,11 +14,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Engine, Failed, Results
-from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.preparing import Statement, can_prepare
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import Operation
 from crescando.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
 from crescando.roles.storage.pending_commits import PendingCommit, WrittenRanges, is_read
 from crescando.roles.storage.speculation import REJECTED, SpeculativeCommit, decide_run, vote_on_run

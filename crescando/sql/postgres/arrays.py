@@ -12,12 +12,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.compute.expressions.strings import format_value
+from crescando.compute.functions.elementwise import COMMENT
+from crescando.compute.functions.registry import NAMES, VARIADIC_MAX
+from crescando.compute.statement.functions import OPERATORS
 from crescando.datatypes import DataType
 from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, split_array
-from crescando.engine.expressions.strings import format_value
-from crescando.engine.functions.elementwise import COMMENT
-from crescando.engine.functions.registry import NAMES, VARIADIC_MAX
-from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
 from crescando.sql.constant import Numeral, normalise, to_stored
@@ -149,7 +149,7 @@ def _strings(items: Sequence[LiteralSlot | None]) -> list[Value]:
 def for_each(
     name: str, array: Value, body: Callable[[Value], Value], comment: str, result: Type = BOOL
 ) -> Value:
-    """Call a function of `engine.functions.elementwise` with the expression that `body` binds."""
+    """Call a function of `compute.functions.elementwise` with the expression that `body` binds."""
     array, others = whole(array), list[Node]()
 
     def words(node: Node) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.engine.functions import plugins
+from crescando.compute.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.kernels import data_rows as forms
-from crescando.engine.kernels.base import I64
-from crescando.engine.kernels.data_rows import Layout
-from crescando.engine.statement.shape import Column
+from crescando.compute import kernels
+from crescando.compute.kernels import data_rows as forms
+from crescando.compute.kernels.base import I64
+from crescando.compute.kernels.data_rows import Layout
+from crescando.compute.statement.shape import Column
 from crescando.schema import DataType
 from crescando.sql.postgres import oids, zones
 from crescando.sql.postgres.fields import ResultField

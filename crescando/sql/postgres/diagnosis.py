@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from crescando.engine.functions.registry import NAMES
+from crescando.compute.functions.registry import NAMES
 from crescando.errors import PostgresError, ReadFailedError, RowsRejectedError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.oids import type_name

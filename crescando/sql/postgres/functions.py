@@ -7,7 +7,7 @@ from functools import partial, reduce
 
 from msgspec.structs import replace
 
-from crescando.engine.functions import OVERLOADS
+from crescando.compute.functions import OVERLOADS
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import (
     families,  # noqa: F401

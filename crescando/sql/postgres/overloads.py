@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from crescando.engine.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
+from crescando.compute.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.system import type_named

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from crescando.catalog.source_objects import objects_of
 from crescando.catalog.sources import mirror_entries
-from crescando.engine.guard import call_with
+from crescando.compute.guard import call_with
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from crescando.engine.functions import records
+from crescando.compute.functions import records
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, meanings, rules
 from crescando.sql.postgres.literals import unsupported

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
 from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.errors import PostgresError
 from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from crescando.engine.functions.registry import FAMILY_OF, NAMES, Function
+from crescando.compute.functions.registry import FAMILY_OF, NAMES, Function
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.dialects import INTERVAL_UNITS

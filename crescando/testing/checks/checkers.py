@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Set
 from itertools import pairwise
 
-from crescando.engine.statement.shape import decode_call, decode_shapes
+from crescando.compute.statement.shape import decode_call, decode_shapes
 from crescando.errors import LostError, OperationError
 from crescando.protocol import codec as wire
 from crescando.protocol.requests import ReadOutcome, WriteOutcome

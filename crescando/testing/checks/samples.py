@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from crescando.compute.statement.shape import Column, Operation
 from crescando.engine.base import Engine
 from crescando.engine.digest import digest_columns
-from crescando.engine.statement.shape import Column, Operation
 from crescando.schema import DataType
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.judge import ReferenceLog

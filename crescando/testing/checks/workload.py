@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from crescando.client.execution.batches import combine_writes
-from crescando.engine.statement.partition import position_of, ring_positions
-from crescando.engine.statement.ranges import key_ranges, ranges_of_positions
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.partition import position_of, ring_positions
+from crescando.compute.statement.ranges import key_ranges, ranges_of_positions
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     Column,

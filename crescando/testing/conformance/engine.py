@@ -12,13 +12,8 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from crescando.engine.base import Engine, Image, Partials, PinnedQueries, PinnedTables, Results, Rows, Strips
-from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Captured
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.kv import KvEngine
-from crescando.engine.parallel import SERIAL
-from crescando.engine.plugin import capabilities, create_engine
-from crescando.engine.statement.load_steps import (
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.statement.load_steps import (
     NO_EPOCH,
     Abort,
     Begin,
@@ -30,8 +25,13 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.shape import Column
+from crescando.engine.base import Engine, Image, Partials, PinnedQueries, PinnedTables, Results, Rows, Strips
+from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Captured
+from crescando.engine.kv import KvEngine
+from crescando.engine.parallel import SERIAL
+from crescando.engine.plugin import capabilities, create_engine
 from crescando.registry import Choice, select
 from crescando.schema import TableSchema
 from crescando.testing.conformance.engine_workload import EngineWorkload, select_all

@@ -9,12 +9,11 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.datatypes import TYPES
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import to_column
-from crescando.engine.statement.load_steps import LoadStep, LoadWork
-from crescando.engine.statement.operations import Entry, Interleaved, Operations
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.load_steps import LoadStep, LoadWork
+from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     Assignment,
@@ -28,6 +27,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Sort,
 )
+from crescando.datatypes import TYPES
 from crescando.engine.validate import with_name_check
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import normalise, to_stored

@@ -17,9 +17,9 @@ import numpy as np
 
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
-from crescando.engine.statement.partition import U64, ring_positions
-from crescando.engine.statement.ranges import key_interval, number_of
-from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
+from crescando.compute.statement.partition import U64, ring_positions
+from crescando.compute.statement.ranges import key_interval, number_of
+from crescando.compute.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import PluginError, SpecError
 from crescando.expressions.values.columns import take
 from crescando.registry import Choice, select

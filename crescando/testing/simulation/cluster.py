@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.compute.statement.shape import Kind
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
-from crescando.engine.statement.shape import Kind
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
 from crescando.protocol.requests import Isolation, ReadOutcome, Request, WriteOutcome

@@ -14,6 +14,7 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
+from crescando.compute.statement.encoded_rows import EncodedRows
 from crescando.engine.base import (
     DeferredScan,
     DeferringEngine,
@@ -24,7 +25,6 @@ from crescando.engine.base import (
     TidyingEngine,
     TransferChunk,
 )
-from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.routing.control import MessageId

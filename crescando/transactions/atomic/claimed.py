@@ -17,8 +17,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag
 from crescando.client.integrity.keys import with_nulls
 from crescando.client.locks.table import LockTable
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.statement.shape import Kind
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadFailedError
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema

@@ -13,9 +13,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from crescando.common.scopes import merged
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.shape import Aggregate, CopyShape, Kind, Parameter, Term
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.shape import Aggregate, CopyShape, Kind, Parameter, Term
 from crescando.protocol.commits import CommitCertificate, encode_certificate
 from crescando.protocol.requests import BatchStep, Request
 from crescando.schema import DataType, TableSchema

@@ -12,11 +12,11 @@ from typing import Any
 from crescando.catalog.constraints import Unique
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.engine.expressions.casts import domain_errors
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.scalar.terms import cast_for_column, compile_term
+from crescando.compute.statement.functions import TEMPORAL, Cause
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
 from crescando.engine.fallible import CONVERTING, branches, fallible_parts, widens
-from crescando.engine.scalar.terms import cast_for_column, compile_term
-from crescando.engine.statement.functions import TEMPORAL, Cause
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
 from crescando.engine.validate import columns_of
 from crescando.protocol.requests import BatchStep, Request
 from crescando.schema import ColumnDef, TableSchema

@@ -8,8 +8,8 @@ from typing import Any
 from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Row
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
 from crescando.protocol.requests import Request
 from crescando.transactions.atomic.guarded import Guard

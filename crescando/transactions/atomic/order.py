@@ -36,7 +36,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
 from crescando.common.threads import Future, new_mutex
-from crescando.engine.statement.shape import Kind, Row, Shape
+from crescando.compute.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
 from crescando.protocol.requests import Request, RequestBatch, SchemaChanged

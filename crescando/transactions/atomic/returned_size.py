@@ -19,9 +19,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import merged_groups
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.functions import can_cast
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
+from crescando.compute.statement.functions import can_cast
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.sizes import bytes_of_all

@@ -17,9 +17,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.common.clock import time
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.shape import Shape
 from crescando.engine.atomic_writes import checked_columns
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ClosedError, ConflictError, ConstraintError, CountUnknownError, OperationError
 from crescando.protocol.commits import CommitCertificate, encode_certificate, needs_commit, unwritable

@@ -17,10 +17,10 @@ from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
+from crescando.compute.scalar.terms import cast_for_column, compile_term, smallest_cause
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.shape import Apply, Parameter, Projection, Shape, Sort, Term
 from crescando.engine.atomic_writes import CHECKING_OPERATOR
-from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.shape import Apply, Parameter, Projection, Shape, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Rejection
 from crescando.errors import ConstraintError

@@ -45,7 +45,7 @@ from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
 from crescando.common.threads import Future
-from crescando.engine.statement.shape import STEPS_MAX, Kind
+from crescando.compute.statement.shape import STEPS_MAX, Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,

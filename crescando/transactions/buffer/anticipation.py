@@ -37,7 +37,7 @@ from crescando.client.execution.local_rows import hashable
 from crescando.client.futures.waiting import Steps, together
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import ATTEMPT_MAX
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadFailedError, RefusedError, StatementError
 from crescando.locking.modes import LockMode, LockStrength
 from crescando.protocol.requests import Request, SchemaChanged

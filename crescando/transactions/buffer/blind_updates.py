@@ -12,8 +12,8 @@ as a lock.
 from __future__ import annotations
 
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.shape import Kind
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import is_total

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Key
 from crescando.client.execution.backend import Backend
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Kind, Row, column_of
+from crescando.compute.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.fitting import fitted_column

@@ -28,9 +28,9 @@ from crescando.client.integrity.violations import (
     orphaned,
     violation,
 )
-from crescando.engine.scalar.terms import cast_for_column, smallest_cause
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Kind
+from crescando.compute.scalar.terms import cast_for_column, smallest_cause
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import ConstraintError, GlobalKeyError, RowsRejectedError, TransactionTooLargeError
 from crescando.expressions.values.fitting import fitted_column, fitted_value

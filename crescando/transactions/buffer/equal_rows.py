@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.schema import DataType
 
 OCCURRENCE = ColumnRef(-1, DataType.INT64)

@@ -14,7 +14,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
-from crescando.engine.guard import BATCH_BYTES
+from crescando.compute.guard import BATCH_BYTES
 from crescando.errors import MEMORY_FULL, MemoryFullError, QueryMemoryError
 from crescando.memory.pool import POOL
 from crescando.protocol.requests import Request

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import LockedRow
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Term
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Term
 from crescando.engine.write_results import Count
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE

@@ -21,10 +21,10 @@ from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.row_hash import hash_each, hash_rows
-from crescando.engine.statement.partition import carries_positions, position_of, with_positions
-from crescando.engine.statement.ranges import (
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.row_hash import hash_each, hash_rows
+from crescando.compute.statement.partition import carries_positions, position_of, with_positions
+from crescando.compute.statement.ranges import (
     key_constant,
     key_ranges,
     merge_neighbours,
@@ -32,7 +32,7 @@ from crescando.engine.statement.ranges import (
     ranges_of_positions,
     union,
 )
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     Column,
     ColumnRef,

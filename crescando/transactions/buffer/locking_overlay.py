@@ -16,8 +16,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import only_locked
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import LockedRow
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Projection, Term
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Kind, Projection, Term
 from crescando.engine.write_results import Count
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE

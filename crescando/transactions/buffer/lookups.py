@@ -8,9 +8,9 @@ from typing import Any
 
 from crescando.client.execution.local_rows import hashable
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Projection, Shape, Term
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Kind, Projection, Shape, Term
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.protocol.requests import Request
 from crescando.transactions.buffer.layout import Parts, Predicate, TableLayout, Values, inputs_of, projector

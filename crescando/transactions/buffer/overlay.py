@@ -25,12 +25,12 @@ from crescando.client.execution.local_rows import columns_of, outcome_of, output
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
-from crescando.engine import guard
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.scalar.terms import compile_term, prepare_assignment, smallest_cause
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import LargeResultError, read_failed, rows_rejected
-from crescando.engine.statement.shape import Kind, Shape, Term, with_options
+from crescando.compute import guard
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.scalar.terms import compile_term, prepare_assignment, smallest_cause
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import LargeResultError, read_failed, rows_rejected
+from crescando.compute.statement.shape import Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.memory.row_memory import claim_rows

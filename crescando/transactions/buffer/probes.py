@@ -13,8 +13,8 @@ from crescando.catalog.constraints import Key
 from crescando.client.execution.local_rows import hashable, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import ComputedKey
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Kind, Projection
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Kind, Projection
 from crescando.errors import ConflictError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request

@@ -21,12 +21,12 @@ from crescando.client.execution.local_rows import outcome_of, outputs_of, physic
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import WORD, hash_each, hash_rows
-from crescando.engine.expressions.values import Value, from_column
+from crescando.compute.expressions.row_hash import WORD, hash_each, hash_rows
+from crescando.compute.expressions.values import Value, from_column
+from crescando.compute.functions import plugins
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.functions import plugins
-from crescando.engine.statement.row_errors import LargeResultError
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
 from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
 from crescando.protocol.commits import CONFLICT_MESSAGE, digests_of

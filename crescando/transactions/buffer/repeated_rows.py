@@ -17,8 +17,8 @@ from crescando.client.execution.merge import rows_answer
 from crescando.client.execution.row_draws import draws_without_key
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
 from crescando.engine.write_results import Count
 from crescando.errors import ReadFailedError, TransactionTooLargeError
 from crescando.protocol.requests import ReadOutcome, Request

@@ -20,9 +20,9 @@ from crescando.client.execution.generated import with_generated
 from crescando.client.execution.generation import with_value
 from crescando.client.execution.local_rows import hashable, outcome_of, outputs_of
 from crescando.client.futures.waiting import Steps
-from crescando.engine.scalar.terms import prepare_assignment, prepare_term
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Kind, Row, Shape, column_of
+from crescando.compute.scalar.terms import prepare_assignment, prepare_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Kind, Row, Shape, column_of
 from crescando.engine.write_results import Count
 from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome

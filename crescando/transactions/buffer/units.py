@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import cache
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 

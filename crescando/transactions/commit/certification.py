@@ -21,8 +21,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.fence_holders import are_unwritten, await_statement
 from crescando.client.locks.locker import Locker
 from crescando.common.scopes import merged
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Kind
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.shape import Kind
 from crescando.errors import (
     LOCKED,
     SEALED,

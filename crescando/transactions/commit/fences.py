@@ -8,7 +8,7 @@ from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.local_rows import hashable
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     ColumnRef,
     Kind,

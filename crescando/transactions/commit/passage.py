@@ -25,8 +25,8 @@ from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.common.scopes import merged
-from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
+from crescando.compute.expressions.row_hash import WORD
+from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
 from crescando.errors import ConflictError, ReadFailedError
 from crescando.protocol.commits import decode_certificate, encode_certificate

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.waiting import Steps
-from crescando.engine.statement.shape import Kind, Parameter, Shape
+from crescando.compute.statement.shape import Kind, Parameter, Shape
 from crescando.engine.validate import StaleShape, validate_shape
 from crescando.errors import (
     ClosedError,

@@ -24,7 +24,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
-from crescando.engine.expressions.row_hash import hash_row
+from crescando.compute.expressions.row_hash import hash_row
 from crescando.errors import (
     ClosedError,
     ConflictError,

@@ -7,7 +7,7 @@ from dataclasses import replace as with_fields
 
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.engine.expressions.row_hash import WORD
+from crescando.compute.expressions.row_hash import WORD
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request, SchemaChanged

@@ -19,9 +19,9 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import with_statement
 from crescando.common.threads import Future
-from crescando.engine.guard import unguarded
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import rows_rejected
+from crescando.compute.guard import unguarded
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import rows_rejected
 from crescando.errors import (
     OUTDATED,
     ConflictError,

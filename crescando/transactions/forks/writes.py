@@ -10,7 +10,7 @@ from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.preparation import Preparation
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,

@@ -23,9 +23,9 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag, Hashes, positions_in
 from crescando.client.integrity.keys import with_nulls
-from crescando.engine.expressions.row_hash import WORD, hash_each
-from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
+from crescando.compute.expressions.row_hash import WORD, hash_each
+from crescando.compute.scalar.terms import compile_term
+from crescando.compute.statement.row_keys import identifying_key, with_row_key
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength

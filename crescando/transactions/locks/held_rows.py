@@ -17,10 +17,10 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import Hashes, positions_in
 from crescando.client.locks.state import RowKeys
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.statement.shape import Apply, Kind, Parameter, Projection, Term
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection, Term
 from crescando.errors import CrescandoError
 from crescando.expressions.parameters import literal_type
 from crescando.protocol.requests import ReadOutcome, Request

@@ -26,7 +26,7 @@ from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import Coverage, RowKeys
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import time
-from crescando.engine.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import Mask
 from crescando.errors import ConflictError, ReadCancelledError, RefusedError
 from crescando.locking.modes import LockMode
 from crescando.protocol.requests import Request, SchemaChanged

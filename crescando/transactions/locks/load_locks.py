@@ -18,7 +18,7 @@ from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import KeyChanges, columns_of
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from crescando.client.integrity.key_changes import HashBag
-from crescando.engine.scalar.terms import compile_term
+from crescando.compute.scalar.terms import compile_term
 from crescando.engine.validate import columns_of
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema

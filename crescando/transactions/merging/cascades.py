@@ -13,8 +13,8 @@ from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.rows import Rows
 from crescando.client.execution.defaults import default_column, default_expression
 from crescando.client.integrity.key_changes import Columns, HashBag, Hashes, hashes_of, positions_in
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.statement.shape import Column
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.statement.shape import Column
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import null_column
 from crescando.expressions.values.fitting import fitted_column

@@ -22,12 +22,12 @@ from crescando.client.integrity.key_changes import (
     hashes_of,
     positions_in,
 )
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
-from crescando.engine.statement.shape import Action, Assignment, Column, ColumnRef, Kind, MergeShape, Shape
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.row_keys import identifying_key, with_row_key
+from crescando.compute.statement.shape import Action, Assignment, Column, ColumnRef, Kind, MergeShape, Shape
 from crescando.engine.write_results import Rejection
 from crescando.errors import RowsRejectedError
 from crescando.protocol.requests import Request

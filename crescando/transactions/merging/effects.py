@@ -9,7 +9,7 @@ from typing import NamedTuple
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique, columns_in
 from crescando.client.integrity.checks import row_condition
 from crescando.client.integrity.key_changes import columns_of
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
+from crescando.compute.statement.row_keys import identifying_key, with_row_key
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.commit.fences import everything
 from crescando.transactions.merging.errors import UnmergeableError

@@ -38,9 +38,9 @@ from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
 from crescando.client.integrity.violations import dangling, duplicate, orphaned
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import rows_rejected
-from crescando.engine.statement.row_keys import with_row_key
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import rows_rejected
+from crescando.compute.statement.row_keys import with_row_key
 from crescando.errors import (
     OUTDATED,
     ConflictError,

@@ -15,11 +15,11 @@ from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.generated import nulls
 from crescando.client.integrity.key_changes import Columns
-from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.expressions.values import merge_errors, to_column
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_keys import with_row_key
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Projection, Shape
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.expressions.values import merge_errors, to_column
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_keys import with_row_key
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Kind, Projection, Shape
 from crescando.engine.validate import columns_of, terms_of
 from crescando.engine.write_results import Count
 from crescando.expressions.values.columns import concatenate

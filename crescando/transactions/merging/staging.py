@@ -15,7 +15,7 @@ from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.futures.waiting import result_steps, wait
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import CrescandoError, RowsRejectedError
 from crescando.expressions.expression import col
 from crescando.expressions.values.columns import null_column

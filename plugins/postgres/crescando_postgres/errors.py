@@ -10,7 +10,7 @@ from crescando import errors
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
 from crescando.common.logs import get_logger
-from crescando.engine.functions import Cause
+from crescando.compute.functions import Cause
 from crescando.locking.queues import Activity
 from crescando.memory.pool import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema

@@ -25,7 +25,7 @@ from benchmarks.peers.processes import HOST, free_ports
 from crescando.catalog.constraints import Check, ForeignKey
 from crescando.certificates import Authority
 from crescando.client.execution.defaults import default_column, needs_sequence
-from crescando.engine.expressions.python_values import python_values
+from crescando.compute.expressions.python_values import python_values
 from crescando.schema import DataType
 from crescando.sql.postgres.types import type_of
 

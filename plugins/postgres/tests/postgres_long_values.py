@@ -20,7 +20,7 @@ from pathlib import Path
 
 import psycopg
 
-from crescando.engine.functions.registry import IMPLICIT, OVERLOADS
+from crescando.compute.functions.registry import IMPLICIT, OVERLOADS
 
 N_ROWS, N_CLIENTS, N_BODIES = 50_000, 8, 100
 LIMIT_BYTES, PEAK_BYTES_MAX = 10**9, 1_250_000_000

@@ -9,7 +9,7 @@ from postgres_everyday import FAMILIES, Family, agree, outcome
 from postgres_everyday._newer import RESULTS
 from test_postgres_dialect import ours, referee  # noqa: F401
 
-from crescando.engine.functions import FUNCTIONS, OVERLOADS
+from crescando.compute.functions import FUNCTIONS, OVERLOADS
 from crescando.sql.postgres import rules
 from tests.scale import scaled
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.engine.expressions import aggregate
+from crescando.compute.expressions import aggregate
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs import assembler, compiler, lookups, totals
 from crescando.engine.scan.programs import rows as output_rows

@@ -12,9 +12,9 @@ import pytest
 from crescando.client.bulk.chunks import ROWS_MAX, ChunkBuffer
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.owned_ranges import in_scope
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.owned_ranges import in_scope
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import RING_MAX
 

@@ -15,8 +15,8 @@ from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.execution import dispatcher as progress
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import LoadCount
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import LoadCount
 from crescando.engine.write_results import Count
 from crescando.errors import (
     LOAD_GONE,

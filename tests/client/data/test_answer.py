@@ -16,7 +16,7 @@ from crescando import errors
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.client.execution.merge import rows_answer
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.errors import UnknownColumnError
 from crescando.expressions.values.columns import column_from_list
 from crescando.protocol.requests import MultiPartRead, ResultPage

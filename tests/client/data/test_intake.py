@@ -10,9 +10,9 @@ import pyarrow as pa
 import pytest
 
 from crescando.client.data.intake import convert_rows
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.expressions.values import from_column, sort_keys
 from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.expressions.values.columns import concatenate, take
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -16,7 +16,7 @@ import pytest
 
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
-from crescando.engine.expressions.python_values import python_values
+from crescando.compute.expressions.python_values import python_values
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.data.test_intake import Stream

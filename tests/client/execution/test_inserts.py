@@ -12,7 +12,7 @@ from crescando import col, param
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution import inserts as loading
 from crescando.client.execution.inserts import load_requests
-from crescando.engine.statement.shape import Column, Kind
+from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.expressions.values.columns import RowSplit, column_from_list, split_column, take

@@ -14,12 +14,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.base import Results
-from crescando.engine.kv import KvEngine, table
-from crescando.engine.scalar import operators
-from crescando.engine.scalar import terms as scalar
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import (
+from crescando.compute.scalar import operators
+from crescando.compute.scalar import terms as scalar
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import (
     Aggregate,
     Assignment,
     Column,
@@ -30,6 +28,8 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
+from crescando.engine.base import Results
+from crescando.engine.kv import KvEngine, table
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange

@@ -7,11 +7,11 @@ from collections.abc import Callable, Collection
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import Operation
 from crescando.runtime.scan_threads import HelperPool
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, ProcessId

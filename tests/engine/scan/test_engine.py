@@ -13,13 +13,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.datatypes.datetimes import DATE_MAX
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.match import index
-from crescando.engine.scan.match import matcher as match
-from crescando.engine.scan.write import replay as order
-from crescando.engine.statement.functions import STRING_LENGTH_MAX
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.functions import STRING_LENGTH_MAX
+from crescando.compute.statement.shape import (
     Apply,
     Assignment,
     ColumnRef,
@@ -29,6 +24,11 @@ from crescando.engine.statement.shape import (
     Projection,
     Shape,
 )
+from crescando.datatypes.datetimes import DATE_MAX
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.match import index
+from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.write_results import Count
 from crescando.errors import InvariantError
@@ -408,7 +408,7 @@ def test_replicas_with_other_hash_seeds_agree_byte_for_byte() -> None:
         "import hashlib, msgspec, sys\n"
         "from tests.engine.differential import Play, Shares\n"
         "from crescando.types import FULL_RING\n"
-        "from crescando.engine.statement.shape import _encode_array\n"
+        "from crescando.compute.statement.shape import _encode_array\n"
         "told = hashlib.sha256()\n"
         "encode = msgspec.msgpack.Encoder(enc_hook=_encode_array).encode\n"
         f"for seed in range({scaled(2, 6)}):\n"

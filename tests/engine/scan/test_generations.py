@@ -5,15 +5,9 @@ from random import Random
 import msgspec
 import pytest
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dictionary_view import DictionaryView
-from crescando.engine.parallel import SERIAL
-from crescando.engine.scan import generations, working_memory
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.generations import Generations
-from crescando.engine.scan.program_reads import ProgramBatch
-from crescando.engine.scan.task import ScanTask
-from crescando.engine.statement.load_steps import (
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary_view import DictionaryView
+from crescando.compute.statement.load_steps import (
     NO_EPOCH,
     Begin,
     LoadRule,
@@ -23,7 +17,13 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Kind, Operation
+from crescando.compute.statement.shape import Kind, Operation
+from crescando.engine.parallel import SERIAL
+from crescando.engine.scan import generations, working_memory
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.generations import Generations
+from crescando.engine.scan.program_reads import ProgramBatch
+from crescando.engine.scan.task import ScanTask
 from crescando.engine.storage.locator import Locator
 from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType

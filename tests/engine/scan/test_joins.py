@@ -3,9 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.kv.engine import KvEngine
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.relations import (
+from crescando.compute.statement.relations import (
     NO_JOINS,
     Relation,
     RelationJoin,
@@ -13,7 +11,7 @@ from crescando.engine.statement.relations import (
     column_id,
     encode_copy,
 )
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     ColumnRef,
@@ -24,6 +22,8 @@ from crescando.engine.statement.shape import (
     Shape,
     column_of,
 )
+from crescando.engine.kv.engine import KvEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, ProcessId
 

@@ -3,12 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.scan import executors
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.programs import teams
-from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.statement.row_errors import JOINS_OVERLOADED
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.row_errors import JOINS_OVERLOADED
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     ColumnRef,
@@ -18,6 +14,10 @@ from crescando.engine.statement.shape import (
     Shape,
     column_of,
 )
+from crescando.engine.scan import executors
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.programs import teams
+from crescando.engine.scan.programs.execution import Execution
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import spy

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.expressions.grouping import merge_groups
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.expressions.grouping import merge_groups
+from crescando.compute.statement.shape import (
     Aggregate,
     Assignment,
     Kind,

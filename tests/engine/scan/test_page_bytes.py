@@ -3,8 +3,8 @@
 import pytest
 
 import crescando
+from crescando.compute.columns.dictionary import Dictionary
 from crescando.engine import paging
-from crescando.engine.columns.dictionary import Dictionary
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
 

@@ -9,15 +9,15 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.compute.columns import dictionary
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.statement.row_errors import NO_MEMORY
 from crescando.engine.budget import Budget
-from crescando.engine.columns import dictionary
-from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.scan.cycle_guard import CycleGuard
 from crescando.engine.scan.match import matcher
 from crescando.engine.scan.programs import operands, rows, totals
 from crescando.engine.scan.programs.sort_bounds import SortBound
 from crescando.engine.scan.read import slots
-from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.errors import QueryMemoryError
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import dividing, in_cycles, spy

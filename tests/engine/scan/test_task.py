@@ -11,16 +11,16 @@ from typing import Any, TypeVar
 import numpy as np
 import pytest
 
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine import parallel
 from crescando.engine.base import Results, Rows
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match.extents import divided
 from crescando.engine.scan.task import ScanTask
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage.segment import Block
 from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType

@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
+from crescando.compute.columns import dictionary
+from crescando.compute.expressions import aggregate, grouping, predicates
+from crescando.compute.expressions import evaluate as terms
+from crescando.compute.expressions import fused as evaluator
+from crescando.compute.kernels import comparing
 from crescando.engine import paging as cutting
 from crescando.engine import parallel
-from crescando.engine.columns import dictionary
-from crescando.engine.expressions import aggregate, grouping, predicates
-from crescando.engine.expressions import evaluate as terms
-from crescando.engine.expressions import fused as evaluator
-from crescando.engine.kernels import comparing
 from crescando.engine.parallel import Workers
 from crescando.engine.scan import cycle, executors, shapes, task
 from crescando.engine.scan.engine import ScanEngine

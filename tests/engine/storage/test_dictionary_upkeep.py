@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from crescando.engine.columns import dictionary, pages
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.compute.columns import dictionary, pages
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.preparing import Statement
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import dictionary_upkeep, segment_set, string_cleanup
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.stale_rows import StaleRows

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.digest import combine
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import export
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange

@@ -10,12 +10,10 @@ import msgspec
 import pytest
 
 from crescando.catalog.constraints import Unique
-from crescando.engine.columns import dictionary
-from crescando.engine.columns.descriptor import DescribedColumns
-from crescando.engine.expressions.row_hash import hash_each, hash_row
-from crescando.engine.kv.engine import KvEngine
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import (
+from crescando.compute.columns import dictionary
+from crescando.compute.columns.descriptor import DescribedColumns
+from crescando.compute.expressions.row_hash import hash_each, hash_row
+from crescando.compute.statement.shape import (
     Aggregate,
     Assignment,
     ColumnRef,
@@ -26,6 +24,8 @@ from crescando.engine.statement.shape import (
     Shape,
     column_of,
 )
+from crescando.engine.kv.engine import KvEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.storage import locator, segment
 from crescando.engine.storage import table as tables
 from crescando.protocol.commits import digests_of

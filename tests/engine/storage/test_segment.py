@@ -8,7 +8,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from crescando.engine.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary import Dictionary
 from crescando.engine.storage.locator import hash_key, hash_keys
 from crescando.engine.storage.recoding import RecodedColumn
 from crescando.engine.storage.segment import Segment

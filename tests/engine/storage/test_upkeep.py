@@ -5,9 +5,9 @@ import random
 import numpy as np
 import pytest
 
-from crescando.engine.columns.sort_keys import order_keys
+from crescando.compute.columns.sort_keys import order_keys
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.scan.match.keys import locate
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import key_search, locator, row_access, segment_set
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType

@@ -8,8 +8,8 @@ import random
 
 import pytest
 
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter
 from crescando.errors import (
     PredicateError,
     StatementError,

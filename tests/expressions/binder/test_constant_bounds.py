@@ -4,7 +4,7 @@ import datetime as dt
 
 import pytest
 
-from crescando.engine.statement.shape import ColumnRef, Parameter
+from crescando.compute.statement.shape import ColumnRef, Parameter
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.binder.template import Prepared
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -21,7 +21,7 @@ import crescando
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.cluster.remote import RemoteCluster
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, CrescandoError
 from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import SCHEMA, Workload

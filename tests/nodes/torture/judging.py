@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import get_args
 
 from crescando.composition.assembly import Assembly
-from crescando.engine.statement.partition import position_of
+from crescando.compute.statement.partition import position_of
 from crescando.errors import OperationError
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.ecast.messages import InstanceBatch

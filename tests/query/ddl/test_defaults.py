@@ -13,7 +13,7 @@ from crescando.backend.sequences import Reserves
 from crescando.catalog.constraints import Identity
 from crescando.client.execution import defaults
 from crescando.client.futures.waiting import wait
-from crescando.engine.expressions.python_values import python_values
+from crescando.compute.expressions.python_values import python_values
 from crescando.schema import ColumnDef, DataType
 from tests.scale import full_only, scaled
 

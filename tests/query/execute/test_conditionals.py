@@ -8,10 +8,10 @@ from unittest.mock import Mock, patch
 import pytest
 
 import crescando
-from crescando.engine.expressions import evaluate
-from crescando.engine.scalar import terms
+from crescando.compute.expressions import evaluate
+from crescando.compute.scalar import terms
+from crescando.compute.statement.functions import EAGER_COALESCE
 from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.statement.functions import EAGER_COALESCE
 from crescando.errors import CrescandoError
 from tests.engine.compiled import using
 from tests.query.composed.comparison import postgres

@@ -10,10 +10,7 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.engine import group_filters
-from crescando.engine.scan.programs import groups as programs
-from crescando.engine.scan.programs import totals
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Aggregate,
     ColumnRef,
     GroupFilter,
@@ -23,6 +20,9 @@ from crescando.engine.statement.shape import (
     Shape,
     with_options,
 )
+from crescando.engine import group_filters
+from crescando.engine.scan.programs import groups as programs
+from crescando.engine.scan.programs import totals
 from crescando.engine.validate import validate_shape
 from crescando.errors import ConflictError, QueryMemoryError, ReadFailedError, StatementError
 from crescando.query.execute import group_passes, groups

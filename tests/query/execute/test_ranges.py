@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 import crescando
-from crescando.engine.functions import series
+from crescando.compute.functions import series
 from crescando.query.cut import restrictions, schedule
 from crescando.query.execute.interpreter import operators, vectors
 from tests.query.composed.comparison import postgres

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 import crescando
-from crescando.engine.functions import moments
+from crescando.compute.functions import moments
 from crescando.errors import TypeMismatchError
 from crescando.spec import ClusterSpec
 from tests.engine.compiled import using

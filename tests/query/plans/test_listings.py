@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, Assembler
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.instructions import SIGNATURES

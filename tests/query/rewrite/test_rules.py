@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 import crescando
-from crescando.engine.guard import call_with
+from crescando.compute.guard import call_with
 from crescando.query.logical import plan
 from crescando.query.logical.copying import copied
 from crescando.query.rewrite import completion, rules

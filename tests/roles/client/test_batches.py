@@ -8,7 +8,7 @@ from collections import deque
 import msgspec
 import pytest
 
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     decode_call,
     decode_shapes,
     encode_call,

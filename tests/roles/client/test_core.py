@@ -8,9 +8,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Column, decode_call, decode_shapes
 from crescando.consensus.base import Ballot
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement.shape import Column, decode_call, decode_shapes
 from crescando.engine.write_results import Count, Written
 from crescando.errors import (
     ClosedError,

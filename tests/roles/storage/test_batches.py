@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from crescando.compute.statement.operations import Operations
 from crescando.engine.base import Results
-from crescando.engine.statement.operations import Operations
 from crescando.protocol.messages import CancelReads
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits

@@ -12,11 +12,11 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Kind, Operation, encode_call, encode_parameters, encode_shapes
 from crescando.engine import paging as cutting
 from crescando.engine.base import Results
 from crescando.engine.scan import results as answers
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters, encode_shapes
 from crescando.process import Output
 from crescando.protocol.messages import (
     Attach,

@@ -7,8 +7,8 @@ import random
 import numpy as np
 import pytest
 
+from crescando.compute.statement import Column
 from crescando.engine.base import Failed
-from crescando.engine.statement import Column
 from crescando.engine.write_results import Count, Written, join_written
 from crescando.protocol.messages import Inquire
 from crescando.protocol.migration import RetainedOutcomes

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Written
 from crescando.protocol.messages import LONG_BYTES
 from crescando.protocol.requests import ResultPage

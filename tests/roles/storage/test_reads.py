@@ -6,8 +6,8 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Kind, encode_shapes
 from crescando.engine.base import Results
-from crescando.engine.statement.shape import Kind, encode_shapes
 from crescando.protocol.messages import Inquire, InquiryReply
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.engine.write_results import Count, WriteReport, Written, join_written
 from crescando.protocol.messages import Inquire
 from crescando.roles.storage import outcome_cache as ledger

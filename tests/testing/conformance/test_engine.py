@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.load_steps import Commit
 from crescando.engine import Kind, KvEngine, LoadStep, Operation
-from crescando.engine.statement.load_steps import Commit
 from crescando.testing.conformance.engine import check_engine
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.types import FULL_RING

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 from crescando.common.scopes import common, cut, merged, subtract
+from crescando.compute.statement.encoded_rows import EncodedRows
 from crescando.engine.base import TransferChunk
-from crescando.engine.statement.encoded_rows import EncodedRows
 from crescando.errors import InvariantError
 from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer

@@ -15,8 +15,8 @@ from itertools import count
 
 import pytest
 
+from crescando.compute.statement.partition import position_of
 from crescando.engine.scan.branches.writes import WriteBranch
-from crescando.engine.statement.partition import position_of
 from crescando.engine.storage.stale_rows import StaleRows
 from crescando.errors import OperationError, SpecError, StatementError
 from crescando.testing.harness import blocking

@@ -2,10 +2,10 @@
 
 import pytest
 
+from crescando.compute.statement.shape import Kind
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.scan.program_reads import ProgramBatch
-from crescando.engine.statement.shape import Kind
 from crescando.testing.simulation.elastic import run_elastic_seed
 from crescando.testing.simulation.run import EVENTS_MAX, run_seed
 from tests.engine.compiled import using

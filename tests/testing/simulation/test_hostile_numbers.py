@@ -15,8 +15,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.consensus.base import EPOCH_SHIFT, Ballot
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     ColumnRef,
     Kind,
     Projection,
@@ -25,6 +24,7 @@ from crescando.engine.statement.shape import (
     encode_parameters,
     encode_shapes,
 )
+from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.errors import RemoteProtocolError
 from crescando.protocol import codec as wire
 from crescando.protocol import loads as loading

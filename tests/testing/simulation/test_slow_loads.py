@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import RefusedError
 from crescando.process import Output
 from crescando.protocol.loads import ChunkAck

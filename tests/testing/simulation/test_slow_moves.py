@@ -2,9 +2,9 @@
 
 import pytest
 
+from crescando.compute.statement.partition import ring_positions
 from crescando.engine.base import TransferChunk
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.partition import ring_positions
 from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import send_window

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.local_rows import physical_rows
-from crescando.engine.statement.shape import Apply, Parameter
+from crescando.compute.statement.shape import Apply, Parameter
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
 from crescando.schema import DataType

@@ -16,10 +16,10 @@ from itertools import product
 from typing import Any
 
 from crescando.composition.durable import LocalStore
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry, singles
 from crescando.durability.directory import DataDirectory
 from crescando.engine.base import Engine, Results
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, singles
 from crescando.errors import DiskError
 from crescando.protocol.requests import WriteOutcome
 from crescando.roles.storage.bulk.migration_worker import writes_of

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from crescando.engine.statement.load_steps import LoadCount
-from crescando.engine.statement.shape import decode_call
+from crescando.compute.statement.load_steps import LoadCount
+from crescando.compute.statement.shape import decode_call
 from crescando.errors import RemoteProtocolError
 from crescando.protocol.loads import decode_chunk
 from crescando.protocol.requests import WriteOutcome

@@ -16,11 +16,11 @@ from typing import Any
 
 import numpy as np
 
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.partition import ring_positions
+from crescando.compute.statement.ranges import ranges_of_positions
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.base import Engine
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.partition import ring_positions
-from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.errors import LOAD_PARTLY, RefusedError
 from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
 from crescando.roles.client.tracking.records import Completion

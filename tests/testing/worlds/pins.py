@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from crescando.engine.statement.shape import encode_parameters
+from crescando.compute.statement.shape import encode_parameters
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     FetchPinned,

@@ -16,9 +16,9 @@ from typing import Any, cast
 from crescando.client.execution.local_rows import outcome_of
 from crescando.composition.readers import Readers, ReplicaScan, decline_all
 from crescando.composition.sole_replica import SoleReplica
+from crescando.compute.statement.shape import Kind
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.programs.batches import advance
-from crescando.engine.statement.shape import Kind
 from crescando.process import ProcessCore
 from crescando.protocol.requests import MultiPartRead, ReadOutcome
 from crescando.roles.client.core import Client

@@ -20,11 +20,11 @@ from typing import ClassVar
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Shape
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.branches.revisions import SegmentRevision
-from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 

@@ -11,17 +11,17 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.shape import Assignment, ColumnRef, CopyShape
 from crescando.engine.plan import make_plan
 from crescando.engine.scan.branches.matching import BoundStatement
 from crescando.engine.scan.branches.revisions import SegmentRevision
 from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.scan.write.writer import WriteTally
-from crescando.engine.statement.shape import Assignment, ColumnRef, CopyShape
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import validate_parameters, validated_copy

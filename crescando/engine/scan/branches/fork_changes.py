@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import GatherSource
+from crescando.compute.expressions.row_hash import hash_rows
+from crescando.compute.expressions.values import Value, concatenate
 from crescando.engine.changes import CAPTURED_MAX, Captured
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import GatherSource
-from crescando.engine.expressions.row_hash import hash_rows
-from crescando.engine.expressions.values import Value, concatenate
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable

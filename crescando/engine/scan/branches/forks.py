@@ -6,7 +6,7 @@ commits it by the same statement in the other direction.
 
 from __future__ import annotations
 
-from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.engine.scan.branches.matching import localised
 from crescando.engine.scan.write.writer import fit_to_column
 from crescando.engine.storage.segment import Block, Segment

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import Errors, Value
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import Errors, Value
+from crescando.compute.statement.load_steps import LoadCount
 from crescando.engine.load_executor import StepCounts
-from crescando.engine.statement.load_steps import LoadCount
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange

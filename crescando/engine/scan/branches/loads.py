@@ -11,18 +11,18 @@ from functools import partial
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
-from crescando.engine.expressions.values import Errors
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
+from crescando.compute.expressions.values import Errors
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.load_steps import REMOVALS, LoadCount, LoadRule, LoadWrite
+from crescando.compute.statement.shape import Action, Assignment, ColumnRef, Kind, Shape
 from crescando.engine.load_state import pack_attempt
 from crescando.engine.scan.branches.key_table import KeyTable
 from crescando.engine.scan.branches.load_counts import ScanStepCounts
 from crescando.engine.scan.branches.staged import StagedBranch, StagedRevision
 from crescando.engine.scan.branches.staged_keys import Actions, StagedKeys
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.load_steps import REMOVALS, LoadCount, LoadRule, LoadWrite
-from crescando.engine.statement.shape import Action, Assignment, ColumnRef, Kind, Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable, StagedRows
 

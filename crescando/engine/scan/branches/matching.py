@@ -10,14 +10,14 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame, RowSource, gather
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors, Value, distinct_codes
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, RowSource, gather
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors, Value, distinct_codes
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 
 SHARED_STRINGS_MAX = 1 << 15
 """A dictionary of up to this many strings is used as it is, with its cached results."""

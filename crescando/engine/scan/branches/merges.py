@@ -11,10 +11,11 @@ from functools import partial
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import KEY_ORDINAL, KEY_POSITION, ROW_KEY_IDS
-from crescando.engine.expressions.values import Value, merge_errors, normalise_zero
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import KEY_ORDINAL, KEY_POSITION, ROW_KEY_IDS
+from crescando.compute.expressions.values import Value, merge_errors, normalise_zero
+from crescando.compute.statement.shape import Action, MergeShape
 from crescando.engine.scan.branches import staged_keys
 from crescando.engine.scan.branches.key_table import KeyTable
 from crescando.engine.scan.branches.matching import localised
@@ -22,7 +23,6 @@ from crescando.engine.scan.branches.staged import StagedBranch
 from crescando.engine.scan.branches.staged_keys import Actions, StagedKeys
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import fit_to_column
-from crescando.engine.statement.shape import Action, MergeShape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.segment_set import SMALL_ROWS, SegmentSet
 from crescando.engine.storage.table import ScanTable

@@ -9,10 +9,13 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.load_steps import ATTEMPT_MAX, REMOVALS, Deletion, LoadWrite
+from crescando.compute.statement.operations import OperationArrays
+from crescando.compute.statement.shape import CopyShape, Kind, MergeShape, Parameter, Shape, encode_parameters
 from crescando.engine import preparing
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
 from crescando.engine.plan import ShapePlan
 from crescando.engine.preparing import Statement
@@ -28,9 +31,6 @@ from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
 from crescando.engine.scan.write.writer import WriteTally
-from crescando.engine.statement.load_steps import ATTEMPT_MAX, REMOVALS, Deletion, LoadWrite
-from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.statement.shape import CopyShape, Kind, MergeShape, Parameter, Shape, encode_parameters
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.validate import StaleShape, columns_of, validate_parameters

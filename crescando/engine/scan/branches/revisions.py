@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import take_encoded
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.frame_of_reference import take_encoded
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import Value
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.stale_rows import StaleRows

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value, concatenate
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value, concatenate
 from crescando.engine.preparing import SAMPLE_ROWS
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable

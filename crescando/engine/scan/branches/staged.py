@@ -11,13 +11,13 @@ from typing import cast
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.shape import Action, Shape
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.revisions import SegmentRevision
 from crescando.engine.scan.branches.staged_keys import STEP_ROWS, Actions, StagedKeys
-from crescando.engine.statement.shape import Action, Shape
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType

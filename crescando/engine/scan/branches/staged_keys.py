@@ -8,13 +8,13 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import Value, recode
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import Value, recode
+from crescando.compute.statement.partition import carries_positions
 from crescando.engine.scan.branches.key_table import KeyTable
 from crescando.engine.scan.branches.matching import localised
 from crescando.engine.scan.write.inserts import key_words
-from crescando.engine.statement.partition import carries_positions
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable

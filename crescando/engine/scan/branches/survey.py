@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.expressions.values import to_column
 from crescando.engine import preparing
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.expressions.values import to_column
 from crescando.engine.preparing import LongTable, RowSample, SampledColumn
 from crescando.engine.scan.branches.sample import ScatteredSample
 from crescando.engine.storage.table import ScanTable

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import Selection
-from crescando.engine.expressions.values import Errors
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import Selection
+from crescando.compute.expressions.values import Errors
+from crescando.compute.statement.owned_ranges import in_scope
+from crescando.compute.statement.shape import Shape
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.matching import BoundStatement
 from crescando.engine.scan.branches.revisions import CHECK_FAILED, SegmentRevision
 from crescando.engine.scan.write.blocks import WriteReport
 from crescando.engine.scan.write.writer import assigned_values
-from crescando.engine.statement.owned_ranges import in_scope
-from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope

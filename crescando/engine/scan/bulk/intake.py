@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from crescando.compute.columns.buffers import MalformedRowsError
+from crescando.compute.columns.sequential_codes import SequentialCodes
+from crescando.compute.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.base import EncodedChunk, TransferChunk
-from crescando.engine.columns.buffers import MalformedRowsError
-from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.scan.write.inserts import to_stored
-from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import validate_chunk, validate_staged

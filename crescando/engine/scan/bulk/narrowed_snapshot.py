@@ -6,7 +6,7 @@ from collections.abc import Set
 
 import numpy as np
 
-from crescando.engine.expressions.values import new_dictionary
+from crescando.compute.expressions.values import new_dictionary
 from crescando.engine.storage.segment import Segment, SegmentSnapshot
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable

@@ -18,24 +18,24 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, gather
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors, Value, concatenate, empty, merge_errors, to_column
+from crescando.compute.guard import IS_DIVISIBLE, BatchTooLargeError, call_with
+from crescando.compute.statement.operations import by_shape
+from crescando.compute.statement.owned_ranges import PART, coverage, in_scope
+from crescando.compute.statement.shape import Column, ColumnRef, Operation, Shape
 from crescando.engine import paging
 from crescando.engine.base import ReadFault, Strips
 from crescando.engine.budget import PAGE
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame, gather
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors, Value, concatenate, empty, merge_errors, to_column
-from crescando.engine.guard import IS_DIVISIBLE, BatchTooLargeError, call_with
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.pinned_rows import Chosen, RowsByStrip, RowsInOrder
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.statement.operations import by_shape
-from crescando.engine.statement.owned_ranges import PART, coverage, in_scope
-from crescando.engine.statement.shape import Column, ColumnRef, Operation, Shape
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange

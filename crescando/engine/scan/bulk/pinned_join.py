@@ -14,17 +14,17 @@ from collections.abc import Callable
 
 import numpy as np
 
+from crescando.compute.expressions.values import Value, empty, to_column
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Shape
 from crescando.engine import paging
 from crescando.engine.base import ReadFault, RestartedError, Strips
-from crescando.engine.expressions.values import Value, empty, to_column
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.late_strings import PendingRows
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Shape
 
 STEP_WORK = 1_000_000
 """The work of one call of `look`, in units of about a nanosecond."""

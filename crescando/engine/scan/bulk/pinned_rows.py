@@ -6,7 +6,7 @@ from collections import deque
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
 from crescando.engine.storage.segment import Segment
 from crescando.types import KeyRange
 

@@ -6,10 +6,10 @@ from itertools import count, islice
 
 import numpy as np
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.statement.shape import Column
 from crescando.engine.position_samples import PositionSample, RowChooser
-from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable

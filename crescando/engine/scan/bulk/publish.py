@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW
+from crescando.compute.statement.load_steps import REMOVALS, LoadCount, LoadWrite
 from crescando.engine.load_state import pack_attempt
 from crescando.engine.scan.branches.load_counts import ScanStepCounts
-from crescando.engine.statement.load_steps import REMOVALS, LoadCount, LoadWrite
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable, StagedRows
 

@@ -18,16 +18,16 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.frame_of_reference import take_encoded
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import distinct_codes
+from crescando.compute.statement.encoded_rows import EncodedRows, EncodedValues
+from crescando.compute.statement.load_steps import LoadRecords
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import BucketSums, EncodedChunk, StaleBuckets, TransferChunk
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.frame_of_reference import take_encoded
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import distinct_codes
 from crescando.engine.row_hashes import U64
-from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
-from crescando.engine.statement.load_steps import LoadRecords
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Column
 from crescando.engine.storage.row_hasher import RowHasher
 from crescando.engine.storage.segment import SegmentSnapshot
 from crescando.engine.storage.segment_set import SegmentSet

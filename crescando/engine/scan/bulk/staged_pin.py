@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.owned_ranges import NONE, coverage
+from crescando.compute.statement.shape import Operation, Shape
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
 from crescando.engine.plan import make_plan
 from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 from crescando.engine.staged_pins import order_ids
-from crescando.engine.statement.owned_ranges import NONE, coverage
-from crescando.engine.statement.shape import Operation, Shape
 from crescando.engine.storage.segment import Segment, SegmentSnapshot
 from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.validate import StaleShape

@@ -11,22 +11,18 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine.columns.encoded import ColumnData
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import (
+from crescando.compute.columns.encoded import ColumnData
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
     STAGED_ATTEMPT,
     STAGED_ROW,
 )
-from crescando.engine.expressions.values import Value, normalise_zero
-from crescando.engine.load_executor import LoadExecutor
-from crescando.engine.load_state import pack_attempt, pack_row
-from crescando.engine.scan.branches.load_counts import ScanStepCounts
-from crescando.engine.scan.bulk.publish import commit, publish, seal
-from crescando.engine.statement.encoded_rows import EncodedRows, EncodedValues
-from crescando.engine.statement.load_steps import (
+from crescando.compute.expressions.values import Value, normalise_zero
+from crescando.compute.statement.encoded_rows import EncodedRows, EncodedValues
+from crescando.compute.statement.load_steps import (
     Begin,
     Commit,
     LoadCount,
@@ -36,9 +32,13 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.owned_ranges import containing
-from crescando.engine.statement.partition import U64, row_positions
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.owned_ranges import containing
+from crescando.compute.statement.partition import U64, row_positions
+from crescando.compute.statement.shape import Column
+from crescando.engine.load_executor import LoadExecutor
+from crescando.engine.load_state import pack_attempt, pack_row
+from crescando.engine.scan.branches.load_counts import ScanStepCounts
+from crescando.engine.scan.bulk.publish import commit, publish, seal
 from crescando.engine.storage.key_search import index_ahead
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import (

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
 
-from crescando.engine import kernels
+from crescando.compute import kernels
+from crescando.compute.statement.operations import DataEntry
+from crescando.compute.statement.shape import Operation
 from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.fast_paths.row_inserts import RowInsert
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
-from crescando.engine.statement.operations import DataEntry
-from crescando.engine.statement.shape import Operation
 from crescando.engine.storage.table import ScanTable
 
 RUNS_MAX, COMPILED_RUNS_MAX = 8, 64

@@ -8,10 +8,10 @@ from math import prod
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from crescando.engine.expressions.row_hash import hash_each
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.plan import ShapePlan, comparison_of
 from crescando.engine.scan.match.keys import compare_physically
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.row_access import ROWS_MAX, Values
 from crescando.engine.storage.table import ScanTable
 

@@ -12,19 +12,14 @@ from operator import attrgetter
 import numpy as np
 
 from crescando.catalog.constraints import Check
-from crescando.engine import paging
-from crescando.engine.base import Partials, Rows
-from crescando.engine.expressions.aggregate import integer_sum
-from crescando.engine.expressions.row_hash import hash_each
-from crescando.engine.kernels.rows import ROW_BITS
-from crescando.engine.plan import ShapePlan
-from crescando.engine.scalar.terms import prepare_assignment, prepare_term
-from crescando.engine.scan.fast_paths.key_lists import KeyList
-from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.owned_ranges import WHOLE, containing, coverage
-from crescando.engine.statement.partition import position_function
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.aggregate import integer_sum
+from crescando.compute.expressions.row_hash import hash_each
+from crescando.compute.kernels.rows import ROW_BITS
+from crescando.compute.scalar.terms import prepare_assignment, prepare_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.owned_ranges import WHOLE, containing, coverage
+from crescando.compute.statement.partition import position_function
+from crescando.compute.statement.shape import (
     Apply,
     ColumnRef,
     Kind,
@@ -34,6 +29,11 @@ from crescando.engine.statement.shape import (
     Term,
     column_of,
 )
+from crescando.engine import paging
+from crescando.engine.base import Partials, Rows
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.fast_paths.key_lists import KeyList
+from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.storage.row_access import STRING_BYTES_MAX, RowReader, RowWriter, Values, by_segment
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable

@@ -8,18 +8,18 @@ from __future__ import annotations
 from itertools import chain, repeat
 from typing import Any
 
-from crescando.engine.columns.system_columns import HIDDEN_ORDINAL, HIDDEN_POSITION
-from crescando.engine.kernels.rows import ROW_BITS
-from crescando.engine.scan.fast_paths.key_lists import picker
-from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.owned_ranges import containing
-from crescando.engine.statement.partition import (
+from crescando.compute.columns.system_columns import HIDDEN_ORDINAL, HIDDEN_POSITION
+from crescando.compute.kernels.rows import ROW_BITS
+from crescando.compute.statement.owned_ranges import containing
+from crescando.compute.statement.partition import (
     carries_positions,
     position_function,
     position_of,
     position_rule,
 )
-from crescando.engine.statement.shape import ATOMIC, Column, Kind, Operation, Row, Shape
+from crescando.compute.statement.shape import ATOMIC, Column, Kind, Operation, Row, Shape
+from crescando.engine.scan.fast_paths.key_lists import picker
+from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.storage.row_access import RowReader, RowWriter, Values
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable

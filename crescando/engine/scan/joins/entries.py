@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from crescando.engine.kernels.base import I32, I64
-from crescando.engine.kernels.query_sets import HASH_KEY
+from crescando.compute.kernels.base import I32, I64
+from crescando.compute.kernels.query_sets import HASH_KEY
 
 
 @dataclass(slots=True)

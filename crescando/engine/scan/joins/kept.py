@@ -23,9 +23,9 @@ from weakref import ref
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.values import both_valid
-from crescando.engine.kernels.program_format import ROW_BITS
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.values import both_valid
+from crescando.compute.kernels.program_format import ROW_BITS
 from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.storage import zones

@@ -9,19 +9,19 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import validate_column
+from crescando.compute.expressions.values import Value, from_column, recode
+from crescando.compute.statement.owned_ranges import WHOLE, coverage
+from crescando.compute.statement.relations import JoinRefusedError, Lack, decode_copy, is_narrowed
+from crescando.compute.statement.row_keys import with_row_key
+from crescando.compute.statement.shape import Column, Operation
 from crescando.engine.base import Rows
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import validate_column
-from crescando.engine.expressions.values import Value, from_column, recode
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.states import TableState, TableStates
-from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import JoinRefusedError, Lack, decode_copy, is_narrowed
-from crescando.engine.statement.row_keys import with_row_key
-from crescando.engine.statement.shape import Column, Operation
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError

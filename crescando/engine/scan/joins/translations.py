@@ -14,8 +14,8 @@ from weakref import ref
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary, Lineage
-from crescando.engine.kernels.base import I32
+from crescando.compute.columns.dictionary import Dictionary, Lineage
+from crescando.compute.kernels.base import I32
 
 STRINGS_MIN = 1 << 10
 """A smaller dictionary is translated by every join."""

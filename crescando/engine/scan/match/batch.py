@@ -14,10 +14,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowSource, Selection
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import RowSource, Selection
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.match import query_sets
 from crescando.engine.scan.match.bitmaps import OPERATIONS_MAX, Bitmaps
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, ComparisonTable
@@ -31,7 +32,6 @@ from crescando.engine.scan.match.matcher import (
     filter_pairs,
 )
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 

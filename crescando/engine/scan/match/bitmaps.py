@@ -13,10 +13,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.base import U64
-from crescando.engine.kernels.query_sets import list_rows
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.kernels.base import U64
+from crescando.compute.kernels.query_sets import list_rows
 from crescando.engine.scan.match.index import chunk_bounds
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.storage.segment import Block

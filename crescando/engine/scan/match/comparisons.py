@@ -17,15 +17,16 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import RowSource, gather
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.comparing import Encoded, select, sweep, verify
-from crescando.engine.kernels.zones import BlockZones
+from crescando.compute import kernels
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.frame import RowSource, gather
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.comparing import Encoded, select, sweep, verify
+from crescando.compute.kernels.zones import BlockZones
+from crescando.compute.statement.shape import Parameter
 from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.group import ShapeGroup
@@ -33,7 +34,6 @@ from crescando.engine.scan.match.index import CHUNK_PAIRS, Pairs
 from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
 from crescando.engine.scan.match.keys import compare_physically
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType

@@ -19,9 +19,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, expand_ranges
-from crescando.engine.kernels.probing import append_digit, mix_column, within
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, Mask, expand_ranges
+from crescando.compute.kernels.probing import append_digit, mix_column, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4

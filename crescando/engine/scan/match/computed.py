@@ -16,15 +16,15 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame, RowSource
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, RowSource
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.shape import Parameter, Term
 from crescando.engine.plan import ComputedPath
 from crescando.engine.scan.match.index import CHUNK_PAIRS, Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.scan.match.join import bounds_of, value_keys
-from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
 
 VARIANTS_MAX = 16

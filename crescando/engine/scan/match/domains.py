@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.expressions.values import Value
 from crescando.engine.storage.table import ScanTable
 
 VALUES_MAX = 1 << 17

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine import kernels
+from crescando.compute import kernels
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import satisfied
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.predicates import is_fused
+from crescando.compute.functions import plugins
+from crescando.compute.statement.operations import by_shape
+from crescando.compute.statement.row_keys import with_row_key
+from crescando.compute.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.base import AccessPath, Explained
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.predicates import is_fused
-from crescando.engine.functions import plugins
 from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.operations import by_shape
-from crescando.engine.statement.row_keys import with_row_key
-from crescando.engine.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, ProcessId
 

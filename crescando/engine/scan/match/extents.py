@@ -14,11 +14,11 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.values import both_valid
-from crescando.engine.kernels.zones import exclude_zones
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.values import both_valid
+from crescando.compute.kernels.zones import exclude_zones
 from crescando.engine.plan import ColumnPath, ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.keys import Located

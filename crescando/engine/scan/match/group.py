@@ -13,12 +13,12 @@ from functools import lru_cache
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.constants import Constants
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.statement.operations import OperationArrays
+from crescando.compute.statement.owned_ranges import NONE, PART, WHOLE, coverage
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.pruning import write_scopes
-from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.statement.owned_ranges import NONE, PART, WHOLE, coverage
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, KeyRange, Scope

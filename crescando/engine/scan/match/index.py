@@ -3,7 +3,7 @@
 An index is built once per batch and probed with the integer keys of each block's rows. It yields (row,
 operation) pairs in chunks of bounded size, whatever the selectivity. A bitmap that fits the L2 cache guards
 the constants, so most rows that match nothing cost one bit test. `join` converts column values to keys, and
-`engine.kernels.probing` has the inner loops.
+`compute.kernels.probing` has the inner loops.
 
 Benchmarks for the thresholds: ``bench-engine`` and ``bench-application``.
 """
@@ -16,10 +16,10 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, expand_ranges
-from crescando.engine.kernels.posting import build_postings
-from crescando.engine.kernels.probing import (
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, expand_ranges
+from crescando.compute.kernels.posting import build_postings
+from crescando.compute.kernels.probing import (
     FEW,
     expand_pairs,
     expand_within,

@@ -1,7 +1,7 @@
 """Join a block's columns with the constants of a group's operations, through a predicate index.
 
 Constants are converted once, and exactly, to intervals of integer *keys*, and rows are mapped to the same
-keys. Numbers use order-preserving keys (`engine.columns.sort_keys`). Strings use dictionary codes or, for a
+keys. Numbers use order-preserving keys (`compute.columns.sort_keys`). Strings use dictionary codes or, for a
 range that contains many strings, their ranks in sort order. Several columns share one `composite` index.
 
 Benchmarks for the thresholds: ``bench-engine`` and ``bench-shared``.
@@ -16,8 +16,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import (
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import (
     I64,
     KEY_MAX,
     KEY_MIN,
@@ -26,15 +26,15 @@ from crescando.engine.columns.sort_keys import (
     float_keys,
     key_intervals,
 )
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import RowSource
-from crescando.engine.expressions.in_list import list_keys
-from crescando.engine.expressions.strings import like_bounds
-from crescando.engine.expressions.values import Value, both_valid
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.frame import RowSource
+from crescando.compute.expressions.in_list import list_keys
+from crescando.compute.expressions.strings import like_bounds
+from crescando.compute.expressions.values import Value, both_valid
+from crescando.compute.statement.shape import Parameter
 from crescando.engine.plan import ColumnPath, CompositePath
 from crescando.engine.scan.match.composite import CompositeIndex
 from crescando.engine.scan.match.index import Index, IntervalIndex, Pairs, PointIndex
-from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType

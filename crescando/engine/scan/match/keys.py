@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, key_intervals
-from crescando.engine.expressions.values import both_valid
-from crescando.engine.kernels.rows import ROW_BITS
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, key_intervals
+from crescando.compute.expressions.values import both_valid
+from crescando.compute.kernels.rows import ROW_BITS
+from crescando.compute.statement.partition import carries_positions
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.key_search import find_keys
 from crescando.engine.storage.row_access import FEW_KEYS, ROW_MASK, RowReader
 from crescando.engine.storage.segment import Block, Segment

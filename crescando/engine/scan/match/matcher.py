@@ -18,21 +18,21 @@ from itertools import pairwise
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import RowFrame, RowSource, Selection
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.strings import literal_prefixes
-from crescando.engine.expressions.values import Errors
-from crescando.engine.kernels.grouping import group_order
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import satisfied
+from crescando.compute.expressions.frame import RowFrame, RowSource, Selection
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.strings import literal_prefixes
+from crescando.compute.expressions.values import Errors
+from crescando.compute.kernels.grouping import group_order
+from crescando.compute.statement.shape import Term
 from crescando.engine.plan import ColumnPath, CompositePath, ComputedPath, ShapePlan, n_nodes
 from crescando.engine.scan.match.computed import ComputedJoin, is_shared
 from crescando.engine.scan.match.index import CHUNK_PAIRS
 from crescando.engine.scan.match.join import Bounds, ColumnJoin
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import ScanTable
 
 BLOCK_ROWS = 1 << 16

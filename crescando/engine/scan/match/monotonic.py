@@ -11,20 +11,20 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.functions import TRUNC_UNITS
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.datatypes.temporal.units import DAY
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
 from crescando.engine.plan import ComputedPath
 from crescando.engine.scan.match.computed import VARIANTS_MAX, variants
 from crescando.engine.scan.match.join import bounds_of
-from crescando.engine.statement.functions import TRUNC_UNITS
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 

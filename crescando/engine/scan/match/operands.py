@@ -13,23 +13,23 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import GatherSource, RowFrame, RowSource, Selection, gather
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.patterns import Automata
-from crescando.engine.expressions.string_work import chunks
-from crescando.engine.expressions.values import Value, both_valid, concatenate, distinct_codes
-from crescando.engine.kernels import reducing
-from crescando.engine.kernels.base import I32, I64, U32
-from crescando.engine.kernels.comparing import Encoded
+from crescando.compute import kernels
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate, matches
+from crescando.compute.expressions.frame import GatherSource, RowFrame, RowSource, Selection, gather
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.patterns import Automata
+from crescando.compute.expressions.string_work import chunks
+from crescando.compute.expressions.values import Value, both_valid, concatenate, distinct_codes
+from crescando.compute.kernels import reducing
+from crescando.compute.kernels.base import I32, I64, U32
+from crescando.compute.kernels.comparing import Encoded
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_value
 from crescando.engine.scan.match.domains import Domain
-from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
 

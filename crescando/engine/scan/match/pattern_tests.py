@@ -11,16 +11,16 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.patterns import Automata, LikeAutomata
+from crescando.compute.expressions.values import Value
+from crescando.compute.regex.columns import RegexAutomata
+from crescando.compute.regex.program import compiled
+from crescando.compute.statement.shape import Apply, Parameter, Term
 from crescando.datatypes.registry import DataError
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.patterns import Automata, LikeAutomata
-from crescando.engine.expressions.values import Value
-from crescando.engine.regex.columns import RegexAutomata
-from crescando.engine.regex.program import compiled
-from crescando.engine.statement.shape import Apply, Parameter, Term
 from crescando.engine.validate import columns_of
 
 OPERATORS = frozenset({"like", "ilike", "regexp_like", "collated_regexp_like"})

@@ -1,4 +1,4 @@
-"""Compile predicates into query-set programs for `engine.kernels.comparing`, a whole shape at a time.
+"""Compile predicates into query-set programs for `compute.kernels.comparing`, a whole shape at a time.
 
 `query_sets` calls the compiler once per conjunct. NOT is pushed down to the individual tests, where NULL
 satisfies neither a test nor its negation. A program therefore keeps exactly the rows on which the predicate
@@ -19,18 +19,19 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, Mask, key_intervals
-from crescando.engine.expressions import patterns, string_cost
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import matches
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.in_list import list_keys
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.vectors import interpreted
-from crescando.engine.kernels import comparing
-from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64, Mask, key_intervals
+from crescando.compute.expressions import patterns, string_cost
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import matches
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.in_list import list_keys
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.vectors import interpreted
+from crescando.compute.kernels import comparing
+from crescando.compute.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.plan import ColumnPath, calls_in, comparison_of, n_nodes
 from crescando.engine.scan.match import bitmaps, operands, pattern_tests
 from crescando.engine.scan.match.comparisons import intervals
@@ -46,7 +47,6 @@ from crescando.engine.scan.match.operands import (
     StoredColumn,
 )
 from crescando.engine.scan.match.pattern_tests import PatternTest
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, parameters_in
 from crescando.schema import DataType

@@ -8,11 +8,11 @@ Benchmark for the threshold: ``bench-paper``.
 
 from __future__ import annotations
 
-from crescando.engine.expressions.constants import Constants
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.statement.owned_ranges import containing
+from crescando.compute.statement.partition import carries_positions, position_function
+from crescando.compute.statement.shape import Parameter
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.owned_ranges import containing
-from crescando.engine.statement.partition import carries_positions, position_function
-from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import fits
 from crescando.types import FULL_RING, Scope

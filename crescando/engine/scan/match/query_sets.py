@@ -15,20 +15,20 @@ from functools import partial
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import RowFrame, RowSource
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.functions.plugins import has_call
-from crescando.engine.kernels.comparing import OR_BEGIN, Encoded, select
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.evaluate import satisfied
+from crescando.compute.expressions.frame import RowFrame, RowSource
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.kernels.comparing import OR_BEGIN, Encoded, select
+from crescando.compute.statement.shape import Term
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match import operands, programs
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.programs import OperandRegistry, ProgramCompiler, Strategy
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import ScanTable
 
 ROWS_MIN = 1 << 15

@@ -12,10 +12,10 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, float_keys
-from crescando.engine.expressions.values import Errors, Value
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Scalar
+from crescando.compute.columns.sort_keys import I64, float_keys
+from crescando.compute.expressions.values import Errors, Value
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Scalar
 
 
 @dataclass(frozen=True, slots=True)

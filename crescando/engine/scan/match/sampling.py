@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, order_keys
-from crescando.engine.expressions.frame import RowSource
-from crescando.engine.expressions.values import Value, concatenate, empty
-from crescando.engine.kernels.zones import BlockZones
+from crescando.compute.columns.sort_keys import I64, order_keys
+from crescando.compute.expressions.frame import RowSource
+from crescando.compute.expressions.values import Value, concatenate, empty
+from crescando.compute.kernels.zones import BlockZones
 from crescando.engine.plan import ColumnPath
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Block

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.kernels import program_format as ops
+from crescando.compute import kernels
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Slots
 from crescando.engine.scan.programs.facts import UnsupportedError
 from crescando.engine.scan.programs.scans import Code, Handler, ScanOutput, Subject

@@ -10,10 +10,10 @@ from functools import partial
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.guard import GUARD, call_with
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels import programs
+from crescando.compute import kernels
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels import programs
 from crescando.engine.memory import NoRoomError
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.programs.division import PART_WORK_MIN, divide

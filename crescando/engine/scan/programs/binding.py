@@ -8,23 +8,23 @@ from typing import Any, NamedTuple
 
 from numpy.typing import NDArray
 
-from crescando.engine.expressions import string_cost
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
+from crescando.compute.expressions import string_cost
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value
+from crescando.compute.scalar.terms import Prepared, prepare_term
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import JOIN_TOO_LARGE
+from crescando.compute.statement.shape import Parameter, Term
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.plan import calls_in
-from crescando.engine.scalar.terms import Prepared, prepare_term
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, OverLimitError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.programs.states import TableStates
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import JOIN_TOO_LARGE
-from crescando.engine.statement.shape import Parameter, Term
 from crescando.types import FULL_RING, Scope
 
 _NONE: frozenset[int] = frozenset()
@@ -181,7 +181,7 @@ class Binding:
 
     def evaluate(self, term: Term, columns: Mapping[int, Value], n_rows: int) -> Value:
         """Evaluate an expression. If that could take very long, prefer a cycle, which can be cancelled."""
-        from crescando.engine.expressions.string_work import chunks
+        from crescando.compute.expressions.string_work import chunks
 
         frame = RowFrame(Rows(columns, n_rows), self.constants, None, 0, self.resources.evaluator)
         is_costly = not self.is_join and _is_costly(term)

@@ -11,7 +11,7 @@ from weakref import ref
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
 
 BYTES_MAX = 192 << 20
 """The most unused memory that an engine keeps."""

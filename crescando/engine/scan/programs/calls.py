@@ -6,22 +6,22 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from crescando.engine.columns import limbs
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.arithmetic import magnitude
-from crescando.engine.expressions.distinct import factorise
-from crescando.engine.expressions.unpacked import unpacked
-from crescando.engine.expressions.values import Value, new_dictionary, recode
-from crescando.engine.expressions.work import CALLS_PER_CHECK, WORK
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns import limbs
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.arithmetic import magnitude
+from crescando.compute.expressions.distinct import factorise
+from crescando.compute.expressions.unpacked import unpacked
+from crescando.compute.expressions.values import Value, new_dictionary, recode
+from crescando.compute.expressions.work import CALLS_PER_CHECK, WORK
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.programs.assembler import Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, check_errors
 from crescando.engine.scan.programs.facts import Facts, OutdatedError
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Term
 
 
 def single_units(value: Value, scale: int) -> tuple[I64, I64] | None:

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Any
 
-from crescando.engine.expressions.intervals import INTERVAL
-from crescando.engine.expressions.repeats import skeleton
-from crescando.engine.statement.shape import Apply, Term
+from crescando.compute.expressions.intervals import INTERVAL
+from crescando.compute.expressions.repeats import skeleton
+from crescando.compute.statement.shape import Apply, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 

@@ -12,10 +12,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.expressions.values import Value, new_dictionary
+from crescando.compute import kernels
+from crescando.compute.expressions.values import Value, new_dictionary
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.owned_ranges import WHOLE, coverage
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, split_id
+from crescando.compute.statement.shape import Aggregate, ColumnRef, Shape, Term
 from crescando.engine.join_plan import columns_in, indexes_in, terms_below
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, TRUE, wrapped
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
@@ -41,9 +44,6 @@ from crescando.engine.scan.programs.rows import OutputRows
 from crescando.engine.scan.programs.scans import Code, ProgramScan, Steps
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.scan.programs.totals import ProgramTotals, value_of_total
-from crescando.engine.statement.owned_ranges import WHOLE, coverage
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Shape, Term
 from crescando.schema import DataType
 from crescando.types import REFERENCE_RANGE
 

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.relations import split_id
 from crescando.engine.join_plan import columns_in
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.match.explain import output_steps, render
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Outline
@@ -16,7 +17,6 @@ from crescando.engine.scan.programs.facts import OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.program import ScanStage
 from crescando.engine.scan.programs.scans import Subject
-from crescando.engine.statement.relations import split_id
 
 _ATTEMPTS_MAX = 32
 """Each failed compilation corrects one assumption, such as that a constant is not NULL."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.instructions import SIGNATURES
 from crescando.engine.scan.programs.scans import Code, Subject
 

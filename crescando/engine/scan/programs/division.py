@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
-from crescando.engine.kernels.programs import remaining
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
+from crescando.compute.kernels.programs import remaining
 from crescando.engine.scan.programs.assembler import PLACES, TILE_ROWS, Assembler
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.parts import array_slots

@@ -15,13 +15,13 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.expressions.aggregate import Accumulator, accumulator_of
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 from crescando.engine.scan.programs.assembler import Linear
 from crescando.engine.scan.programs.binding import Binding, check_errors
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import columns_of
 
 _CONDITIONAL = "case", "coalesce", "and", "or"

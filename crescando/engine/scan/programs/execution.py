@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from crescando.engine.guard import GUARD, call_with
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.row_errors import MEMORY_DENIED, NO_MEMORY, SCAN_FAULT
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources
 from crescando.engine.scan.programs.facts import (
@@ -22,7 +23,6 @@ from crescando.engine.scan.programs.prepared import AVERAGED, PreparedShape
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.states import Lease
 from crescando.engine.scan.programs.zone_totals import zone_totals
-from crescando.engine.statement.row_errors import MEMORY_DENIED, NO_MEMORY, SCAN_FAULT
 from crescando.errors import CrescandoError, QueryMemoryError
 
 if TYPE_CHECKING:

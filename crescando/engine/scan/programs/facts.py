@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.statement.relations import NO_JOINS
-from crescando.engine.statement.shape import Term
+from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.statement.relations import NO_JOINS
+from crescando.compute.statement.shape import Term
 
 
 class ProgramDeclinedError(Exception):

@@ -11,15 +11,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.columns.system_columns import descriptor_indexes
-from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import RowFrame
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.columns.system_columns import descriptor_indexes
+from crescando.compute.expressions.evaluate import satisfied
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
+from crescando.compute.kernels.program_columns import estimate
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
-from crescando.engine.kernels.program_columns import estimate
 from crescando.engine.plan import ComputedPath, ShapePlan
 from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -31,7 +32,6 @@ from crescando.engine.scan.programs.intervals import (
     listed_keys,
 )
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.products import multiply_exactly
+from crescando.compute import kernels
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.products import multiply_exactly
+from crescando.compute.statement.shape import Apply, Term
 from crescando.engine.scan.programs.assembler import Assembler
 from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.parts import Operand, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Apply, Term
 from crescando.schema import DataType
 
 PRODUCTS = "*", "product_error"

@@ -10,19 +10,22 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
-from crescando.engine import group_filters
-from crescando.engine.columns.sort_keys import I64, KEY_MIN
-from crescando.engine.expressions.aggregate import (
+from crescando.compute.columns.sort_keys import I64, KEY_MIN
+from crescando.compute.expressions.aggregate import (
     Accumulator,
     States,
     column_bytes,
     count_states,
     is_holistic,
 )
-from crescando.engine.expressions.grouping import MERGING_FACTOR, merge_groups
-from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.compute.expressions.grouping import MERGING_FACTOR, merge_groups
+from crescando.compute.expressions.values import Value, from_column, to_column
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.relations import split_id
+from crescando.compute.statement.row_errors import LARGE_RESULT
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Shape, Term
+from crescando.engine import group_filters
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import FALSE
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import MorePassesError, OverLimitError, ProgramDeclinedError
@@ -31,9 +34,6 @@ from crescando.engine.scan.programs.pages import Page, group_pages
 from crescando.engine.scan.programs.program import ScanRunner
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
 from crescando.engine.scan.programs.totals import ProgramTotals, order_key
-from crescando.engine.statement.relations import split_id
-from crescando.engine.statement.row_errors import LARGE_RESULT
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Shape, Term
 from crescando.errors import QueryMemoryError
 from crescando.schema import DataType
 from crescando.types import Scope

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.kernels import program_format as ops
 
 
 class InstructionFormat(NamedTuple):

@@ -7,11 +7,11 @@ from struct import Struct
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.kernels.comparing import NAN_KEY
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.kernels.comparing import NAN_KEY
+from crescando.compute.statement.shape import Parameter, Term
 from crescando.engine.scan.programs.binding import Binding
-from crescando.engine.statement.shape import Parameter, Term
 from crescando.schema import DataType
 
 Interval = Callable[[Binding], tuple[int, int]]

@@ -14,11 +14,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.merging import ALL_ROWS, OR, merge_at
-from crescando.engine.kernels.program_groups import distribute
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
+from crescando.compute.kernels.program_groups import distribute
+from crescando.compute.statement.relations import RelationJoin
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.joins.entries import HashedEntries
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
@@ -28,8 +30,6 @@ from crescando.engine.scan.programs.keys import Probes, probes_of, translation
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
-from crescando.engine.statement.relations import RelationJoin
-from crescando.engine.statement.shape import Term
 
 KEPT_SHARE = 4
 """Kept indexes can have the memory of an execution divided by this."""

@@ -8,15 +8,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.scaled import scale_up
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns.scaled import scale_up
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.programs.assembler import TRUE, Linear
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Term
 
 _NO_CODE = np.full(1, -1)
 

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crescando.compute.expressions import string_cost
+from crescando.compute.expressions.batches import bounded_batches
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.values import Value, concatenate, empty
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.statement.row_errors import LARGE_RESULT
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.engine import paging
-from crescando.engine.expressions import string_cost
-from crescando.engine.expressions.batches import bounded_batches
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.values import Value, concatenate, empty
-from crescando.engine.functions.plugins import has_call
 from crescando.engine.scan.programs.binding import Binding, Rows, check_errors
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.operands import OperandEmitter, references
-from crescando.engine.statement.row_errors import LARGE_RESULT
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
 
 _SHORT_BYTES = paging.PAGE_BYTES // paging.PAGE_ROWS
 """Strings of up to this size fill a page with rows before they fill it with bytes."""

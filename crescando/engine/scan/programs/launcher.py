@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from crescando.engine.guard import GUARD, call_with
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.statement.shape import Operation, Shape
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources, RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.states import Lease, StateCache, TableState, TableStates
-from crescando.engine.statement.shape import Operation, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.errors import CrescandoError
 

@@ -16,14 +16,15 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
-from crescando.engine.expressions.repeats import skeleton
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.registry import FAMILY_OF
-from crescando.engine.functions.vectors import interpreted
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, Mask
+from crescando.compute.expressions.repeats import skeleton
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.registry import FAMILY_OF
+from crescando.compute.functions.vectors import interpreted
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Term
 from crescando.engine.plan import calls_in
 from crescando.engine.scan.programs.assembler import TRUE, Assembler, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -32,7 +33,6 @@ from crescando.engine.scan.programs.facts import Facts, OutdatedError, Unsupport
 from crescando.engine.scan.programs.memos import Memo
 from crescando.engine.scan.programs.parts import Form, Operand, plain_numbers, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Term
 from crescando.schema import DataType
 
 ENTRIES_MAX, STRING_ENTRIES_MAX = 1 << 18, 1 << 22

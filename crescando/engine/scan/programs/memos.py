@@ -12,10 +12,10 @@ from operator import attrgetter
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary, Lineage
-from crescando.engine.columns.dictionary_view import DictionaryView
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value, new_dictionary, recode
+from crescando.compute.columns.dictionary import Dictionary, Lineage
+from crescando.compute.columns.dictionary_view import DictionaryView
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value, new_dictionary, recode
 from crescando.schema import DataType
 
 BYTES_MAX, MEMOS_MAX = 64 << 20, 1_024

@@ -12,16 +12,18 @@ from functools import partial, reduce
 from math import gcd
 from typing import Any
 
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.unpacked import unpacked
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.plugins import calls_last, has_call
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.relations import split_id
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.unpacked import unpacked
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.plugins import calls_last, has_call
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.plan import n_nodes
 from crescando.engine.scan.programs import arithmetic, floats, teams
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
@@ -36,8 +38,6 @@ from crescando.engine.scan.programs.lookups import Digit, MemoLookup, can_be_mem
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.teams import Truth
-from crescando.engine.statement.relations import split_id
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 

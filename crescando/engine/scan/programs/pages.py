@@ -7,14 +7,14 @@ from typing import Any
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.aggregate import States
+from crescando.compute.expressions.values import Value, to_column
+from crescando.compute.statement.row_errors import LARGE_RESULT
 from crescando.engine import paging
 from crescando.engine.base import Partials, Rows
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.aggregate import States
-from crescando.engine.expressions.values import Value, to_column
 from crescando.engine.scan.programs.binding import Request
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
-from crescando.engine.statement.row_errors import LARGE_RESULT
 
 Page = Rows | Partials
 

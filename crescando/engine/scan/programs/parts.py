@@ -9,13 +9,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.system_columns import descriptor_indexes
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.system_columns import descriptor_indexes
+from crescando.compute.expressions.unpacked import Unpacked
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.states import TableState

@@ -9,9 +9,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from crescando.compute.kernels.program_format import ZONE_ROWS
+from crescando.compute.statement.relations import Relation, Stored
+from crescando.compute.statement.shape import Parameter
 from crescando.datatypes.temporal.units import DAY
 from crescando.engine.join_plan import JoinPlan
-from crescando.engine.kernels.program_format import ZONE_ROWS
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.facts import Facts
@@ -20,8 +22,6 @@ from crescando.engine.scan.programs.reuse.refresh import ZONES_MIN
 from crescando.engine.scan.programs.routes import Methods, Route, Router
 from crescando.engine.scan.programs.teams import Sharing
 from crescando.engine.scan.programs.zone_totals import needs_only_zones
-from crescando.engine.statement.relations import Relation, Stored
-from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import scalar_checker
 

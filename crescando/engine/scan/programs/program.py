@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from crescando.engine import kernels
+from crescando.compute import kernels
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.pages import Page

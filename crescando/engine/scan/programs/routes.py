@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, split_id
+from crescando.compute.statement.shape import ColumnRef
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import ColumnRef
 
 if TYPE_CHECKING:
     from crescando.engine.scan.programs.filters import TableFilter

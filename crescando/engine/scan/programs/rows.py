@@ -9,13 +9,16 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.distinct import stable_order
+from crescando.compute.expressions.string_order import is_coded, leading_strings
+from crescando.compute.expressions.ties import COSTLY_KEYS
+from crescando.compute.expressions.values import Value, from_column, sort_keys, to_column
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.relations import FirstRows, split_id
+from crescando.compute.statement.row_errors import LARGE_RESULT
+from crescando.compute.statement.shape import Apply, ColumnRef, Shape, Sort, Term
 from crescando.engine import paging
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.expressions.string_order import is_coded, leading_strings
-from crescando.engine.expressions.ties import COSTLY_KEYS
-from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.facts import OutdatedError, ProgramDeclinedError, UnsupportedError
@@ -25,9 +28,6 @@ from crescando.engine.scan.programs.parts import Form, Operand, StoredTable
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.sort_bounds import SortBound, SortColumn
 from crescando.engine.scan.programs.totals import GroupKeys, order_key
-from crescando.engine.statement.relations import FirstRows, split_id
-from crescando.engine.statement.row_errors import LARGE_RESULT
-from crescando.engine.statement.shape import Apply, ColumnRef, Shape, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
 

@@ -11,13 +11,13 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.work import WORK
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.programs import rewind, start
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.work import WORK
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.programs import rewind, start
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.statement.shape import Term
 
 T = TypeVar("T")
 

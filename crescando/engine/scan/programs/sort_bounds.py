@@ -17,14 +17,14 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64, order_keys
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns.sort_keys import I64, order_keys
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.shape import Term
 from crescando.engine.scan.programs.binding import Binding, check_errors
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Operand
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.shape import Term
 
 _Key = int | bytes | None
 """A value of the bound: an order key, the bytes of a string, or NULL."""

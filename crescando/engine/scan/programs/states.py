@@ -15,17 +15,17 @@ from weakref import ref
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.program_columns import complete_layout
-from crescando.engine.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.program_columns import complete_layout
+from crescando.compute.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
+from crescando.compute.statement.operations import Entry, Operations
+from crescando.compute.statement.owned_ranges import NONE, PART, coverage
+from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.scan.match.sampling import TableSample
-from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.owned_ranges import NONE, PART, coverage
-from crescando.engine.statement.shape import Kind, Operation
 from crescando.engine.storage import zones
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.snapshot import TableSnapshot

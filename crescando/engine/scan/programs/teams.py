@@ -16,19 +16,19 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.patterns import STRING_BYTES_MAX
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.patterns import STRING_BYTES_MAX
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.relations import Grouped
+from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.join_plan import JoinPlan, indexes_in
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.assembler import Assembler, Linear, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.intervals import Strings, interval_of, listed_keys
 from crescando.engine.scan.programs.parts import Operand, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.relations import Grouped
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.validate import terms_of
 
 MEMBERS_MIN, LONG_MEMBERS_MIN, MEMBERS_MAX = 4, 2, 64

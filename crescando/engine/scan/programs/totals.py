@@ -16,20 +16,22 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.compute import kernels
+from crescando.compute.columns import limbs
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
+from crescando.compute.expressions.aggregate import Accumulator, accumulator_of, wide_result
+from crescando.compute.expressions.distinct import stable_order
+from crescando.compute.expressions.string_order import extreme_strings
+from crescando.compute.expressions.unpacked import Unpacked
+from crescando.compute.expressions.values import Value
+from crescando.compute.expressions.wide_sums import POINT
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.program_groups import count_distinct
+from crescando.compute.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine import kernels
-from crescando.engine.columns import limbs
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, key_floats
-from crescando.engine.expressions.aggregate import Accumulator, accumulator_of, wide_result
-from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.expressions.string_order import extreme_strings
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value
-from crescando.engine.expressions.wide_sums import POINT
 from crescando.engine.group_filters import GroupColumns, GroupSelector
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.program_groups import count_distinct
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
@@ -39,8 +41,6 @@ from crescando.engine.scan.programs.facts import Facts, OutdatedError, ProgramDe
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand
 from crescando.engine.scan.programs.scans import Handler, ProgramScan
-from crescando.engine.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.engine.validate import columns_of
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType

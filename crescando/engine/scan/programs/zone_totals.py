@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, key_floats
-from crescando.engine.columns.system_columns import descriptor_indexes
-from crescando.engine.expressions.aggregate import States, accumulator_of, count_states
-from crescando.engine.kernels.comparing import float_keys
-from crescando.engine.kernels.program_columns import Layout
-from crescando.engine.kernels.program_format import ROW_BITS
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, key_floats
+from crescando.compute.columns.system_columns import descriptor_indexes
+from crescando.compute.expressions.aggregate import States, accumulator_of, count_states
+from crescando.compute.kernels.comparing import float_keys
+from crescando.compute.kernels.program_columns import Layout
+from crescando.compute.kernels.program_format import ROW_BITS
+from crescando.compute.statement.shape import Aggregate, ColumnRef, Shape
 from crescando.engine.scan.programs.assembler import FALSE, TRUE
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.parts import plain_operand
 from crescando.engine.scan.programs.states import TableState
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Shape
 from crescando.engine.storage import zones
 
 if TYPE_CHECKING:

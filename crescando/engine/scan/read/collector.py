@@ -21,18 +21,22 @@ from functools import cached_property, partial
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.batches import bounded_batches
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, RowSource, gather
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.grouping import Grouping
+from crescando.compute.expressions.string_work import chunks
+from crescando.compute.expressions.values import Errors, Value, empty, merge_errors, to_column
+from crescando.compute.functions.plugins import has_call
+from crescando.compute.statement.operations import OperationArrays
+from crescando.compute.statement.plugin_failures import PLUGIN_CODES
+from crescando.compute.statement.row_errors import LARGE_RESULT
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine import paging
 from crescando.engine.base import Failed, Partials, Rows
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.batches import bounded_batches
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame, RowSource, gather
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.grouping import Grouping
-from crescando.engine.expressions.string_work import chunks
-from crescando.engine.expressions.values import Errors, Value, empty, merge_errors, to_column
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.functions.plugins import has_call
 from crescando.engine.paging import (
     PageSpan,
     beyond_page,
@@ -50,10 +54,6 @@ from crescando.engine.scan.read import leading
 from crescando.engine.scan.read.filtering import filter_reads
 from crescando.engine.scan.read.rowset import AllRows, ConstantRows, TopRows
 from crescando.engine.scan.read.totals import Totals
-from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.statement.plugin_failures import PLUGIN_CODES
-from crescando.engine.statement.row_errors import LARGE_RESULT
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in
 from crescando.types import ProcessId, Scope

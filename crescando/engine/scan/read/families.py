@@ -13,12 +13,14 @@ from functools import cached_property
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import RowSource
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors
-from crescando.engine.functions.vectors import interpreted
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.frame import RowSource
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors
+from crescando.compute.functions.vectors import interpreted
+from crescando.compute.statement.operations import join
+from crescando.compute.statement.shape import Shape
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.extents import BatchExtents
@@ -26,8 +28,6 @@ from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.statement.operations import join
-from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.scattered import ScatteredRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.aggregate import States
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value
 from crescando.engine import group_filters
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.aggregate import States
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value
 from crescando.engine.group_filters import GroupColumns, GroupSelector, take_groups
 from crescando.engine.scan.match.group import ShapeGroup
 

@@ -17,13 +17,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.engine.expressions.string_order import is_coded, string_keys
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.comparing import INSIDE, select
-from crescando.engine.kernels.query_sets import reduce_lanes
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.expressions.string_order import is_coded, string_keys
+from crescando.compute.expressions.unpacked import Unpacked
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.comparing import INSIDE, select
+from crescando.compute.kernels.query_sets import reduce_lanes
 from crescando.engine.scan.match.bitmaps import Bitmaps
 
 ROWS_PER_STRIPE = 2

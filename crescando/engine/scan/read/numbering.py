@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, order_keys
-from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.base import I32
-from crescando.engine.kernels.query_sets import factorize_direct, factorize_hashed
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64, order_keys
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.base import I32
+from crescando.compute.kernels.query_sets import factorize_direct, factorize_hashed
 
 CELLS_MAX = 1 << 23
 """The most cells, in all and (`CELLS_PER_ROW`) per row; a wider range uses the hash table instead."""

@@ -20,20 +20,21 @@ from itertools import groupby, pairwise
 
 import numpy as np
 
-from crescando.engine import kernels, paging
-from crescando.engine.columns import radix
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import EncodedColumn
-from crescando.engine.columns.frame_of_reference import FrameOfReference
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.string_order import is_coded, leading_strings, shrunk
-from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
-from crescando.engine.kernels import reducing
-from crescando.engine.kernels.grouping import group_ranks, scatter
-from crescando.engine.kernels.limits import within_limits
+from crescando.compute import kernels
+from crescando.compute.columns import radix
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.encoded import EncodedColumn
+from crescando.compute.columns.frame_of_reference import FrameOfReference
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.string_order import is_coded, leading_strings, shrunk
+from crescando.compute.expressions.values import Value, as_integers, concatenate, sort_keys
+from crescando.compute.kernels import reducing
+from crescando.compute.kernels.grouping import group_ranks, scatter
+from crescando.compute.kernels.limits import within_limits
+from crescando.compute.statement.shape import ColumnRef, Sort, Term
+from crescando.engine import paging
 from crescando.engine.parallel import SERIAL, Workers, workers_for
 from crescando.engine.scan.read.leading import first_key
-from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14

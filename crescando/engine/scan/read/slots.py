@@ -14,27 +14,27 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
-from crescando.engine.expressions.aggregate import (
+from crescando.compute import kernels
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.columns.sort_keys import I64, key_floats, order_keys
+from crescando.compute.expressions.aggregate import (
     FLOAT_SCALE,
     Accumulator,
     accumulator_of,
     is_holistic,
     wide_result,
 )
-from crescando.engine.expressions.arithmetic import magnitude
-from crescando.engine.expressions.string_order import is_coded
-from crescando.engine.expressions.unpacked import Unpacked, unpacked
-from crescando.engine.expressions.values import Value, normalise_zero
-from crescando.engine.expressions.wide_sums import POINT, digits_of
-from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
-from crescando.engine.kernels.query_sets import NO_MINIMUM
+from crescando.compute.expressions.arithmetic import magnitude
+from crescando.compute.expressions.string_order import is_coded
+from crescando.compute.expressions.unpacked import Unpacked, unpacked
+from crescando.compute.expressions.values import Value, normalise_zero
+from crescando.compute.expressions.wide_sums import POINT, digits_of
+from crescando.compute.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
+from crescando.compute.kernels.query_sets import NO_MINIMUM
+from crescando.compute.statement.functions import SUMS, aggregate_type
+from crescando.compute.statement.shape import Aggregate, Apply
 from crescando.engine.scan.read.numbering import Numbering
-from crescando.engine.statement.functions import SUMS, aggregate_type
-from crescando.engine.statement.shape import Aggregate, Apply
 from crescando.schema import DataType
 
 _FLOAT_LIMBS_MAX = 6

@@ -7,11 +7,13 @@ from itertools import compress
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.grouping import Grouping
-from crescando.engine.expressions.values import Value, concatenate, normalise_zero
-from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.grouping import Grouping
+from crescando.compute.expressions.values import Value, concatenate, normalise_zero
+from crescando.compute.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
+from crescando.compute.statement.functions import SUMS
+from crescando.compute.statement.shape import Aggregate
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.scan.read.slots import (
@@ -23,8 +25,6 @@ from crescando.engine.scan.read.slots import (
     has_many_strings,
     magnitude_of,
 )
-from crescando.engine.statement.functions import SUMS
-from crescando.engine.statement.shape import Aggregate
 
 SLOTS_MAX = 1 << 19
 """The totals are flushed when there are more slots than this; eight distinct values count as one slot."""

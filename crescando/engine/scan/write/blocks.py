@@ -12,12 +12,13 @@ from functools import partial
 
 import numpy as np
 
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors, Value
+from crescando.compute.statement.shape import Kind
 from crescando.engine.atomic_writes import checked_columns
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors, Value
 from crescando.engine.scan.match import extents
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matched, Matcher
@@ -25,7 +26,6 @@ from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.write_set import store_if_changed
 from crescando.engine.scan.write.writer import WriteTally, assigned_values
-from crescando.engine.statement.shape import Kind
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 

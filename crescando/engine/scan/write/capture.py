@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import RowSource, gather
+from crescando.compute.expressions.values import Value, both_valid, concatenate, to_column
 from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowSource, gather
-from crescando.engine.expressions.values import Value, both_valid, concatenate, to_column
 from crescando.engine.storage.table import ScanTable
 
 

@@ -21,21 +21,21 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask, expand_ranges
-from crescando.engine.expressions.decimals import exceeds_precision
-from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, overlay
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges
+from crescando.compute.expressions.decimals import exceeds_precision
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Value, overlay
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Apply, Assignment, ColumnRef, Kind, Parameter
 from crescando.engine.plan import columns_of
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.write.inserts import InsertRows
 from crescando.engine.scan.write.matches import NO_EVENTS, RowEvents, by_group
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.scan.write.writer import RowWriter, fit_to_column
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Kind, Parameter
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 

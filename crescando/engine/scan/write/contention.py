@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import RowSource
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.frame import RowSource
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.storage.table import ScanTable
 

@@ -17,16 +17,16 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask, expand_ranges, order_keys
-from crescando.engine.columns.system_columns import (
+from crescando.compute import kernels
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges, order_keys
+from crescando.compute.columns.system_columns import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
 )
-from crescando.engine.expressions.casts import domain_errors
-from crescando.engine.expressions.values import (
+from crescando.compute.expressions.casts import domain_errors
+from crescando.compute.expressions.values import (
     Errors,
     Value,
     concatenate,
@@ -34,15 +34,15 @@ from crescando.engine.expressions.values import (
     merge_errors,
     normalise_zero,
 )
-from crescando.engine.kernels.string_codes import NO_MASK, remap_codes, used_codes
-from crescando.engine.kernels.strings import mix
+from crescando.compute.kernels.string_codes import NO_MASK, remap_codes, used_codes
+from crescando.compute.kernels.strings import mix
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.owned_ranges import range_index_of
+from crescando.compute.statement.partition import carries_positions, ring_positions, row_positions
+from crescando.compute.statement.shape import Column, Kind, Row
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.index import PointIndex
 from crescando.engine.scan.match.keys import Located, is_worth_locating, locate
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.owned_ranges import range_index_of
-from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions
-from crescando.engine.statement.shape import Column, Kind, Row
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.write_batches import STEP_ROWS

@@ -17,8 +17,8 @@ from functools import cached_property
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Errors
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Errors
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
 

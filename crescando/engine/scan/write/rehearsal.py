@@ -19,7 +19,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import Mask
 from crescando.engine.scan.write.write_set import RowImages
 
 PASSES_MAX = 3

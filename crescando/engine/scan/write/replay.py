@@ -25,9 +25,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, expand_ranges
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors
+from crescando.compute.columns.sort_keys import I64, expand_ranges
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors
+from crescando.compute.statement.shape import Kind
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read.families import Collectors
@@ -45,7 +46,6 @@ from crescando.engine.scan.write.matches import (
 )
 from crescando.engine.scan.write.write_set import RowImages, RowVersions
 from crescando.engine.scan.write.writer import RowWriter
-from crescando.engine.statement.shape import Kind
 from crescando.engine.storage.table import ScanTable
 
 WINDOW_PAIRS = 1 << 18

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64
 from crescando.engine.scan.match.group import ShapeGroup
 
 LARGE_ROWS_MIN, LARGE_SHARE_MIN = 1 << 14, 1 / 128

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.shape import Operation
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.write.blocks import BlockWriter, WriteReport
 from crescando.engine.scan.write.writer import WriteTally
-from crescando.engine.statement.shape import Operation
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import Value
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import ScanTable
 
@@ -73,7 +73,7 @@ class ImageState(NamedTuple):
 
 
 class RowImages:
-    """The row images of a batch, as a source of columns (see `engine.expressions.frame`).
+    """The row images of a batch, as a source of columns (see `compute.expressions.frame`).
 
     The images of the dirty stored rows come first, followed by `n_new` initially empty ones for new keys.
 

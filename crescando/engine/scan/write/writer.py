@@ -14,21 +14,21 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.casts import convert, domain_errors
+from crescando.compute.expressions.evaluate import evaluate, null_error
+from crescando.compute.expressions.frame import RowFrame
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.values import Errors, Value, merge_errors, recode, with_errors
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.atomic_writes import checked_columns
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.casts import convert, domain_errors
-from crescando.engine.expressions.evaluate import evaluate, null_error
-from crescando.engine.expressions.frame import RowFrame
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Errors, Value, merge_errors, recode, with_errors
 from crescando.engine.returning import ReturnedRows
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import InsertRows
 from crescando.engine.scan.write.write_set import RowImages
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.types import KeyRange

@@ -9,10 +9,10 @@ from typing import Any
 
 from crescando.client.data.column_rows import ValueRows
 from crescando.common.cgroups import usable_cores
-from crescando.engine.guard import UNCLAIMED_BYTES
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import NO_MEMORY
-from crescando.engine.statement.shape import Apply, ColumnRef
+from crescando.compute.guard import UNCLAIMED_BYTES
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import NO_MEMORY
+from crescando.compute.statement.shape import Apply, ColumnRef
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.memory.guard import ClientGuard
 from crescando.query.execute.analytic import lists, short_batches

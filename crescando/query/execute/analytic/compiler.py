@@ -14,9 +14,9 @@ from itertools import count
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import ViewSource
-from crescando.engine.functions import GROWING
-from crescando.engine.functions.floats import DUCKDB_FAILURE
-from crescando.engine.statement.functions import Cause
+from crescando.compute.functions import GROWING
+from crescando.compute.functions.floats import DUCKDB_FAILURE
+from crescando.compute.statement.functions import Cause
 from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import Value
 from crescando.query.execute.analytic import lateral, measuring, row_order

@@ -18,12 +18,12 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
 from crescando.common.cgroups import usable_cores
 from crescando.common.clock import time
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.functions.plugins import is_plugin
-from crescando.engine.guard import claim_whole
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.functions.plugins import is_plugin
+from crescando.compute.guard import claim_whole
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Column
 from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
 from crescando.memory.guard import ClientGuard

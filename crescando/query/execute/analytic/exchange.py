@@ -9,12 +9,12 @@ import numpy as np
 
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_stored import stored_arrow
+from crescando.compute.expressions.decimal128 import read_decimal128, to_decimal128, write_decimal128
+from crescando.compute.expressions.unpacked import Unpacked, decoded
+from crescando.compute.expressions.values import Value, from_column, to_column
+from crescando.compute.guard import BATCH_BYTES, claim_whole
+from crescando.compute.statement.shape import Column
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine.expressions.decimal128 import read_decimal128, to_decimal128, write_decimal128
-from crescando.engine.expressions.unpacked import Unpacked, decoded
-from crescando.engine.expressions.values import Value, from_column, to_column
-from crescando.engine.guard import BATCH_BYTES, claim_whole
-from crescando.engine.statement.shape import Column
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.extracts import KeptPages, Pages
 from crescando.query.execute.analytic.long_values import LONG_BYTES

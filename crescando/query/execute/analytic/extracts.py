@@ -17,9 +17,9 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.futures.waiting import Deadline
-from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.statement.row_keys import without_row_key
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.statement.row_keys import without_row_key
+from crescando.compute.statement.shape import Column
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.display import as_sql

@@ -7,12 +7,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.expressions.distinct import equality_keys, factorise
-from crescando.engine.expressions.values import empty
-from crescando.engine.functions.array_packing import element_type, packed, unpacked_arrays
-from crescando.engine.functions.equality import canonical_values
-from crescando.engine.guard import BATCH_BYTES, claim_whole
-from crescando.engine.statement.functions import Cause
+from crescando.compute.expressions.distinct import equality_keys, factorise
+from crescando.compute.expressions.values import empty
+from crescando.compute.functions.array_packing import element_type, packed, unpacked_arrays
+from crescando.compute.functions.equality import canonical_values
+from crescando.compute.guard import BATCH_BYTES, claim_whole
+from crescando.compute.statement.functions import Cause
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.exchange import array_of, combined, value_of
 from crescando.schema import DataType

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from crescando.engine.guard import BATCH_BYTES
+from crescando.compute.guard import BATCH_BYTES
 from crescando.query.execute.analytic.extracts import Pages
 
 VECTOR_ROWS = 2_048

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.common.threads import Mutex
-from crescando.engine.guard import BATCH_BYTES
+from crescando.compute.guard import BATCH_BYTES
 from crescando.query.execute.analytic.long_values import VECTOR_ROWS
 from crescando.query.logical import plan
 

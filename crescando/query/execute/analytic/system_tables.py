@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.statement.shape import Column
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Call, ColumnName, Expr, Literal, conjuncts
 from crescando.expressions.values.columns import column_from_list, take
 from crescando.schema import ColumnDef, TableSchema

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import cast
 
-from crescando.engine.statement.row_keys import has_row_key
+from crescando.compute.statement.row_keys import has_row_key
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.expressions.parameters import with_values
 from crescando.query.execute.analytic.extracts import TableExtract

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from crescando.client.execution.dispatcher import READER
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.threads import Future
-from crescando.engine.guard import call_with
+from crescando.compute.guard import call_with
 from crescando.errors import ReadCancelledError
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.sql.clock import carried

@@ -8,16 +8,16 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.compute import kernels
+from crescando.compute.columns import limbs
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions import joining
+from crescando.compute.expressions.float_sums import float_digits, nearest_floats
+from crescando.compute.expressions.unpacked import Unpacked
+from crescando.compute.expressions.values import Value, both_valid
+from crescando.compute.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine import kernels
-from crescando.engine.columns import limbs
-from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions import joining
-from crescando.engine.expressions.float_sums import float_digits, nearest_floats
-from crescando.engine.expressions.unpacked import Unpacked
-from crescando.engine.expressions.values import Value, both_valid
-from crescando.engine.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import listed

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.plugins import has_call
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.plugins import has_call
 from crescando.expressions.expression import Expr, Ordering
 from crescando.query.execute.interpreter.expressions import Expressions, coerced
 from crescando.query.execute.interpreter.members import Members

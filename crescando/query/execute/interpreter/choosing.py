@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MAX
-from crescando.engine.expressions.distinct import leading_rows
+from crescando.compute.columns.sort_keys import I64, KEY_MAX
+from crescando.compute.expressions.distinct import leading_rows
 from crescando.query.execute.interpreter.domains import Result, owners_of
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.joins import FirstPartners

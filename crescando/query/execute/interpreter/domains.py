@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.unpacked import Unpacked, concatenated
-from crescando.engine.expressions.values import Value, as_integers
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.unpacked import Unpacked, concatenated
+from crescando.compute.expressions.values import Value, as_integers
 from crescando.query.execute.interpreter.vectors import UnimplementedError, VectorRows, bounded, numbered
 from crescando.query.logical import plan
 from crescando.schema import DataType

@@ -8,14 +8,14 @@ from functools import lru_cache
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions import wide
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.ties import ties_of
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.registry import FAMILY_OF, FUNCTIONS
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions import wide
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.ties import ties_of
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.registry import FAMILY_OF, FUNCTIONS
+from crescando.compute.statement.shape import Apply, Term
 from crescando.engine.plan import calls_in
-from crescando.engine.statement.shape import Apply, Term
 from crescando.expressions.expression import Expr, Ordering
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.execute.interpreter.vectors import (

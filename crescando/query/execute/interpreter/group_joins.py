@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions import joining
-from crescando.engine.expressions.distinct import stable_order
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions import joining
+from crescando.compute.expressions.distinct import stable_order
 from crescando.expressions.expression import Call, Expr
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.expressions import Expressions

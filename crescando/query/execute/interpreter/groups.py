@@ -8,7 +8,7 @@ from math import prod
 
 import numpy as np
 
-from crescando.engine.expressions.values import Value
+from crescando.compute.expressions.values import Value
 from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import GroupingLevel, GroupingSetGroups, aggregated
 from crescando.query.execute.interpreter.domains import OWNER

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.expressions.values import Value, concatenate
-from crescando.engine.statement.functions import TEMPORAL
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.distinct import stable_order
+from crescando.compute.expressions.values import Value, concatenate
+from crescando.compute.statement.functions import TEMPORAL
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.query.execute.interpreter.domains import Runs
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import elements_of

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.joining import joined, rows_of, run_starts, runs_of, value_of
-from crescando.engine.expressions.values import Value
-from crescando.engine.functions.array_packing import packed, unpacked_arrays
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.joining import joined, rows_of, run_starts, runs_of, value_of
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions.array_packing import packed, unpacked_arrays
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.members import Members
 from crescando.query.execute.interpreter.vectors import DeclinedError, bounded, keys_of

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.distinct import extreme_rows
-from crescando.engine.expressions.ties import ties_of
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.expressions.distinct import extreme_rows
+from crescando.compute.expressions.ties import ties_of
+from crescando.compute.expressions.values import Value
 from crescando.query.execute.interpreter.vectors import identities, numbered, ordered, padded
 
 

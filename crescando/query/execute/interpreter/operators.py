@@ -9,10 +9,10 @@ from weakref import proxy
 
 import numpy as np
 
-from crescando.engine.expressions.distinct import stable_order
-from crescando.engine.expressions.unpacked import column_of, concatenated, value_of
-from crescando.engine.expressions.values import Value
-from crescando.engine.statement.shape import Column
+from crescando.compute.expressions.distinct import stable_order
+from crescando.compute.expressions.unpacked import column_of, concatenated, value_of
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Expr
 from crescando.query.execute.interpreter import sets
 from crescando.query.execute.interpreter.choosing import chosen, first_rows, projected

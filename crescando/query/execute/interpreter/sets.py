@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.values import Value
 from crescando.query.execute.interpreter.domains import Result, Runs
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import elements_of

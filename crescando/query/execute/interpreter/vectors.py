@@ -8,17 +8,17 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from crescando.client.data.column_rows import ValueRows
+from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.distinct import factorise, stable_order
+from crescando.compute.expressions.intervals import INTERVAL, length_keys, spans
+from crescando.compute.expressions.unpacked import Unpacked, unpacked
+from crescando.compute.expressions.values import Value, both_valid
+from crescando.compute.functions.equality import canonical_values
+from crescando.compute.statement.functions import TEMPORAL
+from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.datatypes.vardecimal import VARDECIMAL
-from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.distinct import factorise, stable_order
-from crescando.engine.expressions.intervals import INTERVAL, length_keys, spans
-from crescando.engine.expressions.unpacked import Unpacked, unpacked
-from crescando.engine.expressions.values import Value, both_valid
-from crescando.engine.functions.equality import canonical_values
-from crescando.engine.statement.functions import TEMPORAL
-from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.query.logical import plan
 from crescando.schema import DataType
 

@@ -7,9 +7,9 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.unpacked import concatenated
-from crescando.engine.expressions.values import Value, concatenate
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.unpacked import concatenated
+from crescando.compute.expressions.values import Value, concatenate
 from crescando.expressions.expression import Expr, identity_of
 from crescando.query.execute.interpreter.aggregates import Ranges, aggregated
 from crescando.query.execute.interpreter.domains import OWNER

@@ -14,9 +14,8 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.merge import Finish, rows_answer
-from crescando.engine.join_plan import JoinPlan
-from crescando.engine.statement.ranges import union
-from crescando.engine.statement.relations import (
+from crescando.compute.statement.ranges import union
+from crescando.compute.statement.relations import (
     FirstRows,
     Grouped,
     Lack,
@@ -25,8 +24,9 @@ from crescando.engine.statement.relations import (
     Stored,
     can_be_keys,
 )
-from crescando.engine.statement.row_keys import has_row_key
-from crescando.engine.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
+from crescando.compute.statement.row_keys import has_row_key
+from crescando.compute.statement.shape import Apply, JoinShape, Kind, Projection, Sort, Term
+from crescando.engine.join_plan import JoinPlan
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.group_filters import bind_group_filter
 from crescando.expressions.binder.key_ranges import RangeResolver, Ranges

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.relations import column_id
-from crescando.engine.statement.shape import Aggregate
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.relations import column_id
+from crescando.compute.statement.shape import Aggregate
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.expression import Call, ColumnName, Expr, references

@@ -17,8 +17,8 @@ from crescando.client.futures.turnstile import Turnstile
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
 from crescando.common.threads import Mutex
-from crescando.engine.statement.relations import encode_copy, narrowed
-from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
+from crescando.compute.statement.relations import encode_copy, narrowed
+from crescando.compute.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.moves import Move, note_moves

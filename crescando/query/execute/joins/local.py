@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import Deadline
+from crescando.compute.statement.partition import with_positions
+from crescando.compute.statement.row_errors import read_failed
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.engine.base import Engine, Results
 from crescando.engine.parallel import SERIAL
 from crescando.engine.plugin import create_engine
-from crescando.engine.statement.partition import with_positions
-from crescando.engine.statement.row_errors import read_failed
-from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.expressions.binder.template import Params
 from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ResultPage, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.waiting import Steps, wait
-from crescando.engine.guard import call_with
+from crescando.compute.guard import call_with
 from crescando.errors import (
     PluginError,
     ReadFailedError,

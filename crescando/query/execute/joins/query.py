@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from crescando.engine.statement.relations import RELATIONS_MAX, JoinKind
+from crescando.compute.statement.relations import RELATIONS_MAX, JoinKind
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.expression import (
     Call,

@@ -19,10 +19,10 @@ from crescando.client.execution.merge import Finish
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.engine.guard import GUARD
-from crescando.engine.statement.relations import JoinRefusedError, Lack
-from crescando.engine.statement.row_errors import LargeResultError
-from crescando.engine.statement.shape import encode_parameters
+from crescando.compute.guard import GUARD
+from crescando.compute.statement.relations import JoinRefusedError, Lack
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.compute.statement.shape import encode_parameters
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard

@@ -30,7 +30,7 @@ from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future, Mutex
-from crescando.engine.statement.row_errors import LargeResultError
+from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request

@@ -10,9 +10,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import count_answer
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import time
-from crescando.engine.statement.ranges import ranges_of_table
-from crescando.engine.statement.relations import Lack
-from crescando.engine.statement.shape import Aggregate, Kind, Shape
+from crescando.compute.statement.ranges import ranges_of_table
+from crescando.compute.statement.relations import Lack
+from crescando.compute.statement.shape import Aggregate, Kind, Shape
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.copies import Copies
 from crescando.query.execute.joins.reader import Reader

@@ -13,8 +13,8 @@ from crescando.client.data.answer import with_warnings
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps, wait
+from crescando.compute.statement.shape import Aggregate
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.statement.shape import Aggregate
 from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.protocol.requests import Request

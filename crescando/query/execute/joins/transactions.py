@@ -12,9 +12,9 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.waiting import wait
-from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.relations import Stored, on_table
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Kind, Shape
+from crescando.compute.statement.ranges import key_ranges
+from crescando.compute.statement.relations import Stored, on_table
+from crescando.compute.statement.shape import Aggregate, ColumnRef, Kind, Shape
 from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.reader import Reader

@@ -13,7 +13,7 @@ from functools import cache
 from itertools import chain
 from typing import cast
 
-from crescando.engine.statement.relations import JoinKind
+from crescando.compute.statement.relations import JoinKind
 from crescando.expressions.expression import (
     Call,
     Expr,

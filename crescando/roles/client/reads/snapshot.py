@@ -15,8 +15,8 @@ from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import groupby
 
+from crescando.compute.statement.shape import encode_call, encode_parameters, encode_shapes
 from crescando.engine.base import Partials, Results, Rows
-from crescando.engine.statement.shape import encode_call, encode_parameters, encode_shapes
 from crescando.errors import ReadLostError
 from crescando.protocol.requests import Request
 from crescando.roles.client.reads.attempts import (

@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from crescando.common.scopes import subtract
+from crescando.compute.statement.shape import Kind
 from crescando.engine.base import Failed
 from crescando.engine.read_failures import failed_at
-from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
 from crescando.protocol.requests import (

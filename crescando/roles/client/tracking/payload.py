@@ -16,7 +16,7 @@ from typing import Any, overload
 import numpy as np
 
 from crescando.catalog.names import MIRROR_ENTRY
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     CallPayload,
     Kind,
     Shape,

@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from crescando.engine.statement.shape import Kind
+from crescando.compute.statement.shape import Kind
 from crescando.protocol.requests import Isolation, ReadOutcome, Request, RequestBatch, WriteOutcome
 
 _READ = Kind.READ

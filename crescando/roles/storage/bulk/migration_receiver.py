@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from crescando.engine.statement.load_steps import LoadStep
+from crescando.compute.statement.load_steps import LoadStep
 from crescando.process import earliest
 from crescando.protocol.codec import decode
 from crescando.protocol.loads import LateChunk

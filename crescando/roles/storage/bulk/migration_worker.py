@@ -23,6 +23,9 @@ from functools import partial
 from typing import TypeGuard, TypeVar, cast
 
 from crescando.common.scopes import common, covers, cut, merged, subtract
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import (
     BucketSums,
     CapabilityError,
@@ -38,9 +41,6 @@ from crescando.engine.base import (
     TransferChunk,
     is_segment_engine,
 )
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, Interleaved, Operations
-from crescando.engine.statement.shape import Kind, Operation
 from crescando.errors import InvariantError
 from crescando.protocol.migration import TransferId
 from crescando.roles.limits import StorageLimits

@@ -25,10 +25,10 @@ from math import inf
 from typing import Any, NamedTuple, Protocol, cast
 
 from crescando.catalog.hidden import without_hidden_columns
+from crescando.compute.statement.operations import DataEntry, Entry, last_position
+from crescando.compute.statement.shape import JoinShape, Shape
 from crescando.engine.base import Cancelled, CapabilityError, DeferredScan, Engine, PinnedTables, Results
 from crescando.engine.memory import UNRESERVED_BYTES
-from crescando.engine.statement.operations import DataEntry, Entry, last_position
-from crescando.engine.statement.shape import JoinShape, Shape
 from crescando.errors import StatementError
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget

@@ -33,7 +33,7 @@ from typing import Any
 import msgspec
 
 from crescando.common.scopes import covers, merged
-from crescando.engine.statement.shape import JoinShape, Shape, decode_parameters
+from crescando.compute.statement.shape import JoinShape, Shape, decode_parameters
 from crescando.errors import LOAD_GONE
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.engine import guard, preparing
+from crescando.compute import guard
+from crescando.compute.statement.shape import CopyShape, MergeShape
+from crescando.engine import preparing
 from crescando.engine.base import Engine
 from crescando.engine.memory import Reservation
 from crescando.engine.preparing import Branch, PreparingEngine, Statement, can_prepare
-from crescando.engine.statement.shape import CopyShape, MergeShape
 from crescando.errors import QueryMemoryError
 from crescando.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget

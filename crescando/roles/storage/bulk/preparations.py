@@ -20,8 +20,8 @@ from typing import Any
 import msgspec
 
 from crescando.catalog.hidden import intended_name
+from crescando.compute.statement.shape import decode_parameters
 from crescando.engine.preparing import LongTable, Statement
-from crescando.engine.statement.shape import decode_parameters
 from crescando.protocol.branches import (
     LEASE_S,
     POLL_S,

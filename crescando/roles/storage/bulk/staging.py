@@ -22,10 +22,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from crescando.common.scopes import common
-from crescando.engine.base import Failed
-from crescando.engine.columns.buffers import MalformedRowsError
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import (
+from crescando.compute.columns.buffers import MalformedRowsError
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import (
     REMOVALS,
     Abort,
     Begin,
@@ -39,7 +38,8 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.compute.statement.shape import Kind, Shape
+from crescando.engine.base import Failed
 from crescando.errors import LOAD_GONE
 from crescando.process import earliest
 from crescando.protocol.loads import (

@@ -21,9 +21,9 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.compute.statement.load_steps import LoadStep
+from crescando.compute.statement.operations import Entry
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.roles.storage.pending_commits import PendingCommit
 from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, OperationBatch
 from crescando.roles.storage.scheduler.budget import (

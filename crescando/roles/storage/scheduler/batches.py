@@ -7,8 +7,8 @@ from collections.abc import Collection, Sequence
 import msgspec
 import numpy as np
 
-from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.compute.statement.operations import Entry, Operations
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.types import ProcessId
 
 _READ = Kind.READ

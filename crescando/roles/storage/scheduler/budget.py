@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from crescando.engine.statement.operations import Operations
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
+from crescando.compute.statement.operations import Operations
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
 from crescando.roles.limits import CYCLE_S
 from crescando.roles.storage.scheduler.batches import OperationBatch
 

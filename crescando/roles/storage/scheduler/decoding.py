@@ -8,9 +8,9 @@ from dataclasses import dataclass
 import msgspec
 import numpy as np
 
+from crescando.compute.statement.operations import Operations
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.decoding import parameter_types, read_calls, read_columns
-from crescando.engine.statement.operations import Operations
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.routing.batch import Delivery
 from crescando.schema import DataType

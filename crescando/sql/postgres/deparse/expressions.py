@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from crescando.catalog.originals import Mention
-from crescando.engine.functions import OVERLOADS
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions import OVERLOADS
+from crescando.compute.functions.formatting import quote_ident
 from crescando.errors import PostgresError
 from crescando.sql.postgres.deparse.constants import constant, number, type_name
 from crescando.sql.postgres.deparse.tracer import Tracer

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import count
 
 from crescando.catalog.originals import Mention
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.schema import DIGITS_MAX, sources_of
 from crescando.sql.postgres.deparse.constants import type_name
 from crescando.sql.postgres.deparse.expressions import ExpressionDeparser, Sql

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.catalog.originals import Mention
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.lexer import NAME_BYTES_MAX
 from crescando.sql.postgres.deparse.constants import type_name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crescando.engine.functions.arrays import OPEN_BOUND
+from crescando.compute.functions.arrays import OPEN_BOUND
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, rules
 from crescando.sql.postgres.arrays import as_element, as_element_of, is_array, typed, whole

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.engine.functions.json_members import MEMBERS_MAX
+from crescando.compute.functions.json_members import MEMBERS_MAX
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, json_records, literals, meanings, rows, rules
 from crescando.sql.postgres.literals import unsupported

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from crescando.engine.functions.registry import VARIADIC_MAX
+from crescando.compute.functions.registry import VARIADIC_MAX
 from crescando.errors import PostgresError
 from crescando.sql import bytea_output
 from crescando.sql.clock import CLOCK

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from crescando.engine.functions.registry import IMPLICIT, NAMES
+from crescando.compute.functions.registry import IMPLICIT, NAMES
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres.deparse import type_name

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from crescando.catalog.constraints import ViewSource
 from crescando.catalog.sequences import find_sequence
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.clock import Clock

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import VECTORS

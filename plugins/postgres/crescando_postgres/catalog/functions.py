@@ -10,7 +10,7 @@ from typing import Any
 
 from crescando.catalog.names import DATABASE
 from crescando.catalog.source_refusals import require_unset
-from crescando.engine.functions.hashes import lookup3
+from crescando.compute.functions.hashes import lookup3
 from crescando.sql.postgres.settings import version_string
 from crescando.sql.reader_values import current_schemas
 from crescando_postgres.advisory import AdvisoryLocks, Request

@@ -8,7 +8,7 @@ from functools import partial
 from crescando.catalog.constraints import Check
 from crescando.catalog.sequences import owned_by
 from crescando.catalog.sources import database_named
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.sql.postgres import oids
 from crescando_postgres.access.privileges import of_sequence
 from crescando_postgres.catalog import builtin

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 
 from crescando.catalog import user_types
-from crescando.engine.functions.formatting import quote_ident
+from crescando.compute.functions.formatting import quote_ident
 from crescando.schema import TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan

@@ -8,7 +8,7 @@ from itertools import permutations
 from typing import NamedTuple
 
 from crescando.catalog.sequences import FUNCTIONS as SEQUENCE_FUNCTIONS
-from crescando.engine.functions.registry import IMPLICIT, OVERLOADS
+from crescando.compute.functions.registry import IMPLICIT, OVERLOADS
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import functions, oids, rules, values

@@ -10,7 +10,7 @@ from operator import attrgetter
 from types import NoneType
 from typing import Any
 
-from crescando.engine.functions.json_normalizing import are_normalized
+from crescando.compute.functions.json_normalizing import are_normalized
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from crescando_postgres.types.encoding import JSONB_TESTED_LENGTH_MIN, encoder

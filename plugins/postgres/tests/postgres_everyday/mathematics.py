@@ -1,7 +1,7 @@
 """Floats, mathematical and bit functions, and number formats.
 
 PostgreSQL's C library does not round cbrt, log10 and the hyperbolic functions correctly, so they are compared
-in single precision. tests/engine/expressions/test_elementary.py checks their last bits.
+in single precision. tests/compute/expressions/test_elementary.py checks their last bits.
 """
 
 SAMPLES = {

@@ -10,6 +10,8 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.load_steps import Commit, LoadCount, LoadRule, LoadWrite, Seal
+from crescando.compute.statement.shape import Kind, MergeShape
 from crescando.engine import load_state as records
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv import loads as kv_loads
@@ -21,8 +23,6 @@ from crescando.engine.scan.bulk import publish as showing
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.bulk import staging
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import Commit, LoadCount, LoadRule, LoadWrite, Seal
-from crescando.engine.statement.shape import Kind, MergeShape
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Segment

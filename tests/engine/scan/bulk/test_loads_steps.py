@@ -8,11 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.base import Failed, TransferChunk
-from crescando.engine.kv import KvEngine
-from crescando.engine.load_state import LoadRefused, LoadRegistry
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.load_steps import (
+from crescando.compute.statement.load_steps import (
     ATTEMPT_MAX,
     JOBS_MAX,
     NO_EPOCH,
@@ -31,7 +27,11 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.shape import Column, Kind, Operation, Shape
+from crescando.compute.statement.shape import Column, Kind, Operation, Shape
+from crescando.engine.base import Failed, TransferChunk
+from crescando.engine.kv import KvEngine
+from crescando.engine.load_state import LoadRefused, LoadRegistry
+from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.write_results import Rejection, Written
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema

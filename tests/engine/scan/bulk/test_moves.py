@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.statement import owned_ranges
 from crescando.engine.kv import range_snapshot as kv_pieces
 from crescando.engine.kv import table as kv_tables
 from crescando.engine.scan.bulk import range_snapshot as pieces
-from crescando.engine.statement import owned_ranges
 from crescando.engine.storage import segment_data
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables

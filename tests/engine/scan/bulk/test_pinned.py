@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, Term
 from crescando.engine import paging
 from crescando.engine.base import PinnedRead, PinnedTables, ReadFault
 from crescando.engine.kv import KvEngine
@@ -16,7 +17,6 @@ from crescando.engine.pinned_reads import subrange_of
 from crescando.engine.scan.bulk import pinned as pins
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, Term
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import SegmentSnapshot

@@ -11,13 +11,13 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.columns.sequential_codes import SequentialCodes
+from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.base import Image
-from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.errors import InvariantError

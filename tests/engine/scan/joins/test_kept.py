@@ -11,7 +11,7 @@ import pytest
 
 import crescando
 from crescando.composition.readers import ReplicaScan
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.joins import kept, translations
 from crescando.engine.scan.programs.execution import Execution

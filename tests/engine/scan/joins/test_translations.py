@@ -6,8 +6,8 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from crescando.engine.columns.dictionary import Dictionary
-from crescando.engine.columns.dictionary_view import DictionaryView
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.dictionary_view import DictionaryView
 from crescando.engine.scan.joins import translations
 
 

@@ -7,11 +7,11 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from crescando.engine.expressions.aggregate import finish
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.statement.shape import Aggregate, Kind, Shape
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import comparisons
-from crescando.engine.statement.shape import Aggregate, Kind, Shape
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports

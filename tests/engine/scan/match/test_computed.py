@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from crescando.compute.statement.functions import Cause
+from crescando.compute.statement.shape import Apply, Kind, Operation, Shape, Term
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.match import computed
 from crescando.engine.scan.match import matcher as match
-from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import Apply, Kind, Operation, Shape, Term
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.compiled import using

@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.expressions import evaluate as terms
+from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape
 from crescando.engine.digest import combine
-from crescando.engine.expressions import evaluate as terms
 from crescando.engine.scan.read import collector as reader
-from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape
 from crescando.types import FULL_RING
 from tests.engine.differential import CLIENTS, Layout, check_batch, one_engine, split
 from tests.engine.generator import KEYS, World

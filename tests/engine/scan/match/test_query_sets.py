@@ -7,13 +7,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.expressions.grouping import merge_groups
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.expressions.grouping import merge_groups
+from crescando.compute.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import batch, bitmaps, comparisons, domains, operands, programs, query_sets
 from crescando.engine.scan.read import collector, leading, numbering, totals
-from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange

@@ -10,13 +10,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.fused import Evaluator
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.statement.shape import Kind, Shape, Term
 from crescando.engine.plan import ColumnPath, CompositePath, make_plan
 from crescando.engine.scan.match.join import Bounds, ColumnJoin
 from crescando.engine.scan.match.matcher import BLOCK_ROWS, POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
 from crescando.engine.scan.match.sampling import SAMPLE_ROWS, TableSample
-from crescando.engine.statement.shape import Kind, Shape, Term
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, apply, par, table
 

@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Kind, Operation, Projection, Shape, Term
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match.join import ColumnIndex
-from crescando.engine.statement.shape import Kind, Operation, Projection, Shape, Term
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports

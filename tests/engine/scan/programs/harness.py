@@ -5,9 +5,11 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from crescando.compute.expressions.aggregate import finish_value
+from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.operations import singles
+from crescando.compute.statement.shape import JoinShape
 from crescando.engine.base import Rows
-from crescando.engine.expressions.aggregate import finish_value
-from crescando.engine.expressions.values import to_column
 from crescando.engine.parallel import SERIAL, SerialWorkers
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.executors import Chooser
@@ -17,8 +19,6 @@ from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.routes import Router
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.operations import singles
-from crescando.engine.statement.shape import JoinShape
 from tests.composition.direct_scans import through_the_log
 from tests.sql.joins import outcome
 

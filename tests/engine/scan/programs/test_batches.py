@@ -5,12 +5,12 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.row_errors import LARGE_RESULT, SCAN_FAULT
 from crescando.engine import paging
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import compiler, rows
 from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.statement.row_errors import LARGE_RESULT, SCAN_FAULT
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.scan.programs.harness import METHODS, Recorded, answers_of, in_cycles, routed, spy
 from tests.sql.paths import in_duckdb, in_storage

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.row_errors import NO_MEMORY
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs import division, totals
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.statement.row_errors import NO_MEMORY
 from crescando.errors import QueryMemoryError
 from crescando.runtime.scan_threads import HelperPool
 from crescando.types import FULL_RING, KeyRange

@@ -5,7 +5,7 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.scans import ProgramScan
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import crescando
-from crescando.engine.functions import FUNCTIONS
+from crescando.compute.functions import FUNCTIONS
 from tests.engine.compiled import using
 from tests.sql.paths import in_duckdb
 

@@ -6,13 +6,13 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from crescando.engine import kernels
-from crescando.engine.expressions.aggregate import finish
-from crescando.engine.kernels import reducing
+from crescando.compute import kernels
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.kernels import reducing
+from crescando.compute.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.match import comparisons, query_sets
 from crescando.engine.scan.read import collector, totals
-from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from crescando.types import FULL_RING

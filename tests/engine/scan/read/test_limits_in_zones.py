@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
+from crescando.compute.statement.shape import Kind, Projection, Shape, Sort
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.match import comparisons, extents, query_sets, sampling
 from crescando.engine.scan.read import collector
-from crescando.engine.statement.shape import Kind, Projection, Shape, Sort
 from crescando.engine.storage import zones
 from crescando.schema import DataType
 from crescando.types import FULL_RING

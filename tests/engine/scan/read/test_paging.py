@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.compute.statement.row_errors import LARGE_RESULT
+from crescando.compute.statement.shape import Aggregate, Kind, Shape, with_options
 from crescando.engine import paging as cutting
 from crescando.engine.paging import paginate
 from crescando.engine.scan import results as answers
-from crescando.engine.statement.row_errors import LARGE_RESULT
-from crescando.engine.statement.shape import Aggregate, Kind, Shape, with_options
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, par, table
 from tests.engine.workbench import apply as applied

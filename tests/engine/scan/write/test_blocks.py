@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE
 from crescando.engine.scan.match import sampling
 from crescando.engine.scan.write import blocks, splitting, write_set
-from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import segment_set, zones
 from crescando.schema import DataType
 from tests.engine.differential import Play, Shares, bag, split

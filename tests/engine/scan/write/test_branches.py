@@ -5,10 +5,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.shape import Assignment, CopyShape, Kind
 from crescando.engine.preparing import Statement
 from crescando.engine.scan.branches import branch, matching
 from crescando.engine.scan.match import sampling
-from crescando.engine.statement.shape import Assignment, CopyShape, Kind
 from crescando.engine.storage import segment_set, zones
 from crescando.engine.storage.stale_rows import StaleRows
 from crescando.types import FULL_RING, KeyRange

@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.expressions.values import Value
+from crescando.compute.expressions.values import Value
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write.replay import WriteReplay
-from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.differential import Shares

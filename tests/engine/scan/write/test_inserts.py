@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Column
 from crescando.engine.scan.write import inserts as incoming
-from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.workbench import Bench, table

@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
+from crescando.compute.statement.operations import singles
+from crescando.compute.statement.shape import Aggregate, ColumnRef, Kind, Projection, Row, Shape
 from crescando.engine.scan.fast_paths import by_key
 from crescando.engine.scan.match import keys
-from crescando.engine.statement.operations import singles
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Kind, Projection, Row, Shape
 from crescando.engine.storage import locator, row_access
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Block

@@ -8,8 +8,8 @@ from itertools import product
 from unittest.mock import patch
 
 from crescando.composition import readers
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.program_format import ZONE_ROWS
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.program_format import ZONE_ROWS
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.executors import LONG_ROWS
 from crescando.testing.harness.imports import import_all

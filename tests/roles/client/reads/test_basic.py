@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement.shape import Column
 from crescando.errors import (
     ClosedError,
     CountUnknownError,

@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from crescando.compute.statement.shape import Column, decode_call, decode_shapes, encode_parameters
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement.shape import Column, decode_call, decode_shapes, encode_parameters
 from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedError
 from crescando.process import Output
 from crescando.protocol.requests import ReadOutcome, SchemaChanged

@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.shape import Column, encode_call, encode_parameters
 from crescando.engine.base import Results, Rows
-from crescando.engine.statement.shape import Column, encode_call, encode_parameters
 from crescando.engine.write_results import Written, join_written
 from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable, SentBatch

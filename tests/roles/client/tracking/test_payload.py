@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
+from crescando.compute.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import Request
 from crescando.roles.client.tracking.payload import ENCODINGS_MAX, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch

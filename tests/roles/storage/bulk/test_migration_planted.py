@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from crescando.common.scopes import cut, subtract
+from crescando.compute.statement.operations import Entry
 from crescando.engine.base import Engine
-from crescando.engine.statement.operations import Entry
 from crescando.errors import CrescandoError
 from crescando.roles.storage.bulk import migration_worker as areas
 from crescando.roles.storage.bulk.migration import RangeTransfers

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from crescando.compute.statement.shape import Kind, Shape, encode_parameters
 from crescando.engine import paging
 from crescando.engine.scan.bulk import pinned
-from crescando.engine.statement.shape import Kind, Shape, encode_parameters
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     FetchPinned,

@@ -9,10 +9,10 @@ import msgspec
 import numpy as np
 import pytest
 
+from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.statement.load_steps import Commit, LoadStep, Seal, Stage
+from crescando.compute.statement.shape import Column
 from crescando.engine.base import Failed
-from crescando.engine.statement.encoded_rows import EncodedRows
-from crescando.engine.statement.load_steps import Commit, LoadStep, Seal, Stage
-from crescando.engine.statement.shape import Column
 from crescando.protocol.loads import (
     CHUNK_BYTES_MAX,
     ChunkAck,

@@ -10,8 +10,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.statement.operations import Operations, singles
-from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Shape
+from crescando.compute.statement.operations import Operations, singles
+from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Shape
 from crescando.roles.storage.scheduler import budget as costs
 from crescando.roles.storage.scheduler.admission import (
     INTERACTIVE_READS,

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.operations import Operations, singles
-from crescando.engine.statement.shape import (
+from crescando.compute.expressions.constants import as_value
+from crescando.compute.expressions.values import from_column
+from crescando.compute.statement.operations import Operations, singles
+from crescando.compute.statement.shape import (
     Apply,
     CallPayload,
     ColumnRef,

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
-from crescando.engine.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
+from crescando.compute.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.reuse.zone_sets import ALL_ZONES, WHOLE_SEGMENT, ZoneSet, zone_set
 from crescando.engine.scan.programs.states import SegmentVersion, StateVersion, TableState

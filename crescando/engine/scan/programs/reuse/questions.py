@@ -24,9 +24,12 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.statement.functions import AGGREGATES, DISTINCT_SUMS
+from crescando.compute.statement.relations import Relation, RelationJoin, split_id
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 from crescando.engine.join_plan import columns_in, terms_below
-from crescando.engine.kernels import program_format as ops
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.filters import RangeTest, TableFilter
 from crescando.engine.scan.programs.lookups import MemoLookup
@@ -34,9 +37,6 @@ from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, JoinLink
 from crescando.engine.scan.programs.routes import stored_column
 from crescando.engine.scan.programs.scans import Code
 from crescando.engine.scan.programs.states import TableState, TableStates
-from crescando.engine.statement.functions import AGGREGATES, DISTINCT_SUMS
-from crescando.engine.statement.relations import Relation, RelationJoin, split_id
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 
 STEP_ZONES = 2
 """The bounds of a period are rounded to a step that spans about this many zones."""

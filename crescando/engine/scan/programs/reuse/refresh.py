@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from crescando.engine import kernels
-from crescando.engine.kernels import program_format as ops
-from crescando.engine.kernels.programs import remaining
+from crescando.compute import kernels
+from crescando.compute.kernels import program_format as ops
+from crescando.compute.kernels.programs import remaining
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.division import merged
 from crescando.engine.scan.programs.reuse.kept import Coverage, KeptResults, KeptRun, KeptTotal

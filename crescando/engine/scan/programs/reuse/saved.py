@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.distinct import factorise
-from crescando.engine.kernels import program_format as ops
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.distinct import factorise
+from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.scans import ProgramScan
 
 _DISTINCT_FACTOR = 3

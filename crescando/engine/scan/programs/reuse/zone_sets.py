@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
-from crescando.engine.kernels.program_format import SEGMENT_ZONES
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.kernels.program_format import SEGMENT_ZONES
 
 ZoneSet = int
 

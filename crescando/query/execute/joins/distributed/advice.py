@@ -8,8 +8,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.execution.placement_advice import placement_fix
-from crescando.engine.statement.relations import Lack, Relation, Stored, split_id
-from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.compute.statement.relations import Lack, Relation, Stored, split_id
+from crescando.compute.statement.shape import ColumnRef, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.execution import Execution
 from crescando.query.execute.joins.distributed.planner import Planner

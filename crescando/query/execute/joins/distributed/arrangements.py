@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, Stored, column_id
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, JoinShape, Parameter, Term
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, Stored, column_id
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, JoinShape, Parameter, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.trees import Schemas
 from crescando.schema import DataType

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from crescando.client.futures.waiting import Steps
 from crescando.common.logs import get_logger
-from crescando.engine.statement.relations import Lack
+from crescando.compute.statement.relations import Lack
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.query.execute.joins.binding import BoundJoin
 from crescando.query.execute.joins.copies import WHOLE_BYTES_MAX, Copies, Copy

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from crescando.engine.statement.relations import Grouped, Relation, can_be_keys
-from crescando.engine.statement.shape import ColumnRef, Term
+from crescando.compute.statement.relations import Grouped, Relation, can_be_keys
+from crescando.compute.statement.shape import ColumnRef, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.steps import Division, Step
 

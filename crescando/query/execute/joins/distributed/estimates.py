@@ -11,16 +11,13 @@ import numpy as np
 
 from crescando.client.execution.merge import count_answer, rows_answer
 from crescando.client.futures.waiting import Steps
-from crescando.engine import paging
-from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.join_plan import JoinPlan
-from crescando.engine.join_rules import all_of, is_plain_test
-from crescando.engine.statement.ranges import key_ranges, ranges_of_table
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, Stored, on_table, split_id
-from crescando.engine.statement.row_errors import LargeResultError
-from crescando.engine.statement.row_keys import identifying_key, with_row_key
-from crescando.engine.statement.shape import (
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.statement.ranges import key_ranges, ranges_of_table
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, Stored, on_table, split_id
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.compute.statement.row_keys import identifying_key, with_row_key
+from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
     ColumnRef,
@@ -31,6 +28,9 @@ from crescando.engine.statement.shape import (
     Term,
     with_options,
 )
+from crescando.engine import paging
+from crescando.engine.join_plan import JoinPlan
+from crescando.engine.join_rules import all_of, is_plain_test
 from crescando.expressions.binder.sizes import bytes_of
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.distributed import trees

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from crescando.client.execution.merge import count_answer, merged_groups, rows_answer
 from crescando.client.futures.pending import Pending
+from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
+from crescando.compute.statement.relations import JoinRefusedError, Lack, encode_copy, narrowed
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.compute.statement.shape import Column, Term
 from crescando.engine import paging
-from crescando.engine.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.engine.statement.relations import JoinRefusedError, Lack, encode_copy, narrowed
-from crescando.engine.statement.row_errors import LargeResultError
-from crescando.engine.statement.shape import Column, Term
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.query.execute.group_passes import merged_page

@@ -13,8 +13,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.relations import Grouped, Relation, RelationJoin, column_id, split_id
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Term
+from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, column_id, split_id
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.schema import DataType
 

@@ -15,8 +15,8 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from crescando.common.clock import time
-from crescando.engine.statement.relations import Placement, Relation
-from crescando.engine.statement.shape import Term
+from crescando.compute.statement.relations import Placement, Relation
+from crescando.compute.statement.shape import Term
 from crescando.query.execute.joins.binding import BoundJoin
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.arrangements import Arrangement, Arranger, constant

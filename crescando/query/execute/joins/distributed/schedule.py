@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.engine.statement.relations import Relation, RelationJoin
+from crescando.compute.statement.relations import Relation, RelationJoin
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.edges import Edges, KeyEdge
 from crescando.query.execute.joins.distributed.estimates import Estimator

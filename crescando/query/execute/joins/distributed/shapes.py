@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.relations import (
+from crescando.compute.statement.relations import (
     COPY_IDS,
     RELATIONS_MAX,
     Copied,
@@ -18,7 +18,7 @@ from crescando.engine.statement.relations import (
     Stored,
     column_id,
 )
-from crescando.engine.statement.shape import (
+from crescando.compute.statement.shape import (
     Apply,
     ColumnRef,
     GroupFilter,

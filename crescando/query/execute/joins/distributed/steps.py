@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.relations import Grouped, Lack, Placement, Relation, RelationJoin
-from crescando.engine.statement.shape import Aggregate, ColumnRef, Term
+from crescando.compute.statement.relations import Grouped, Lack, Placement, Relation, RelationJoin
+from crescando.compute.statement.shape import Aggregate, ColumnRef, Term
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.arrangements import Arrangement
 from crescando.query.execute.joins.distributed.trees import Schemas

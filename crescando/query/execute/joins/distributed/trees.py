@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.relations import (
+from crescando.compute.statement.functions import aggregate_type
+from crescando.compute.statement.relations import (
     RELATIONS_MAX,
     Grouped,
     Relation,
@@ -15,7 +15,7 @@ from crescando.engine.statement.relations import (
     column_id,
     split_id,
 )
-from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, JoinShape, Term
+from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, JoinShape, Term
 from crescando.schema import DataType, TableSchema
 
 Schemas = Mapping[int, TableSchema]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crescando.engine.functions.formatting import KEYWORDS
+from crescando.compute.functions.formatting import KEYWORDS
 from crescando.sql.aggregates import SIGNATURES
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import OWNER_OID, SYSTEM_OID, TYPES

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 import crescando
 from crescando import warming
-from crescando.engine.kernels.program_format import ZONE_ROWS
+from crescando.compute.kernels.program_format import ZONE_ROWS
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.reuse import questions, refresh
 from crescando.engine.storage import segment_set, table

@@ -3,7 +3,7 @@
 from copy import copy
 from unittest.mock import patch
 
-from crescando.engine.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
+from crescando.compute.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
 from crescando.engine.scan.programs.reuse import changes, questions, refresh
 from crescando.engine.scan.programs.reuse.changes import ZoneChanges
 from crescando.engine.scan.programs.states import StateVersion

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from crescando.engine.kernels.program_format import ZONE_ROWS
+from crescando.compute.kernels.program_format import ZONE_ROWS
 from crescando.types import FULL_RING
 from tests.engine.scan.programs.harness import Recorded, routed
 from tests.engine.scan.programs.reuse import planted

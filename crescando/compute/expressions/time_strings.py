@@ -1,0 +1,138 @@
+"""Prints many times and intervals at once: as casts do, or in patterns whose fields have a fixed width."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.columns.string_heap import StringArray, offsets_of
+from crescando.compute.expressions.distinct import factorise
+from crescando.compute.expressions.intervals import INTERVAL, spans
+from crescando.compute.expressions.joining import constant, integers, joined, part_of, value_of
+from crescando.compute.expressions.slices import Slices
+from crescando.compute.expressions.values import Value
+from crescando.compute.kernels.base import U8
+from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.temporal.patterns import Part, parts_of
+from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
+from crescando.datatypes.temporal.zones import offset_string
+from crescando.schema import DataType
+
+ROWS_MIN = 64
+"""Fewer timestamps are printed faster one by one."""
+
+PRINTED = DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ, DataType("time"), INTERVAL
+
+_WIDTHS = {"YYYY": 4, "MM": 2, "DD": 2, "HH24": 2, "MI": 2, "SS": 2, "MS": 3, "US": 6}
+
+_ISO = "YYYY-MM-DD HH24:MI:SS.US"
+
+_PATTERN_LENGTH_MAX = 64
+
+
+def formatted(local: I64, pattern: str) -> Value | None:
+    """Compute ``to_char``, or return None if a field or a year has no fixed width."""
+    parts = parts_of(pattern)
+    is_fixed = all(not x.key or (x.key in _WIDTHS and not (x.prefix or x.ordinal)) for x in parts)
+    if not (is_fixed and any(each.key for each in parts)) or len(pattern) > _PATTERN_LENGTH_MAX:
+        return None
+    if local.min() < TIMESTAMP_MIN or local.max() > TIMESTAMP_MAX:
+        return None
+    characters = _characters(local, parts)
+    return _value(characters.reshape(-1), np.full(len(local), characters.shape[1]))
+
+
+def printed(value: Value) -> Value:
+    """Cast one of `PRINTED` to strings. NULL rows may hold any value."""
+    kind = value.type
+    if kind is INTERVAL:
+        return _intervals(*spans(value))
+    rows, index = factorise([value.data.astype(np.int64, copy=False)])
+    stored = value.data[rows].astype(np.int64, copy=False)
+    if kind.descriptor.bounds:
+        stored = stored.clip(*kind.descriptor.bounds)
+    if kind is DataType.DATE:
+        characters = _characters(stored * DAY, parts_of("YYYY-MM-DD"))
+        return _value(characters.reshape(-1), np.full(len(stored), characters.shape[1])).take(index)
+    if kind.is_timestamp:
+        parts = [_with_fraction(stored, _ISO), constant(b"+00" if kind is DataType.TIMESTAMP else b"")]
+    else:
+        parts = _clocks(stored)
+    return value_of(joined(parts, len(stored)), DataType.STRING).take(index)
+
+
+def of_instants(local: I64, offsets: I64) -> Value:
+    """Print local times within the calendar, each with its offset."""
+    distinct, index = np.unique(offsets, return_inverse=True)
+    suffixes = part_of(StringArray.of(map(offset_string, distinct.tolist()))).take(index)
+    return value_of(joined([_with_fraction(local, _ISO), suffixes], len(local)), DataType.STRING)
+
+
+def _with_fraction(stored: I64, pattern: str) -> Slices:
+    """Print by a pattern that ends with the fraction of a second, and omit its trailing zeros."""
+    characters = _characters(stored, parts_of(pattern))
+    n_zeros = sum((stored % 10**n == 0 for n in range(1, 7)), np.zeros(1, np.int64))
+    width = characters.shape[1]
+    return Slices(characters.reshape(-1), np.arange(len(stored)) * width, width - n_zeros - (n_zeros == 6))
+
+
+def _clocks(micros: I64) -> list[Slices]:
+    """Return the parts of the sizes of durations, such as ``01:02:03.5``."""
+    hours, rest = np.divmod(np.abs(micros).view(np.uint64), HOUR)
+    return [
+        constant(b"0").only(hours < 10),
+        integers(hours),
+        _with_fraction(rest.view(np.int64), ":MI:SS.US"),
+    ]
+
+
+def _intervals(months: I64, days: I64, micros: I64) -> Value:
+    """See `format_interval`."""
+    years = np.sign(months) * (np.abs(months) // 12)
+    parts, previous = list[Slices](), np.zeros(len(months), np.int64)  # The latest count that was printed.
+    for counts, unit in ((years, b" year"), (months - 12 * years, b" mon"), (days, b" day")):
+        field = [integers(counts), constant(unit), constant(b"s").only(counts != 1)]
+        parts += [each.only(counts != 0) for each in (*_prefix(previous, counts), *field)]
+        previous = np.where(counts, counts, previous)
+    clock = [*_prefix(previous, micros), constant(b"-").only(micros < 0), *_clocks(micros)]
+    parts += [each.only((micros != 0) | (previous == 0)) for each in clock]
+    return value_of(joined(parts, len(months)), DataType.STRING)
+
+
+def _prefix(previous: I64, counts: I64) -> list[Slices]:
+    return [constant(b" ").only(previous != 0), constant(b"+").only((previous < 0) & (counts > 0))]
+
+
+def _value(heap: U8, lengths: I64) -> Value:
+    return value_of(StringArray(heap, offsets_of(lengths)), DataType.STRING)
+
+
+def _characters(local: I64, parts: Sequence[Part]) -> U8:
+    """Return the bytes of each timestamp as a row."""
+    fields, columns = _fields(local), list[U8]()
+    for part in parts:
+        if part.key:
+            numbers = fields[part.key].astype(np.int32)
+            digits = (numbers // 10**n % 10 for n in reversed(range(_WIDTHS[part.key])))
+            columns += [(each + ord("0")).astype(np.uint8) for each in digits]
+        else:
+            columns += [np.full(len(local), each, np.uint8) for each in part.written.encode()]
+    return np.stack(columns, axis=1)
+
+
+def _fields(local: I64) -> dict[str, I64]:
+    days, micros = np.divmod(local, DAY)
+    months = days.astype("datetime64[D]").astype("datetime64[M]")
+    years, month = np.divmod(months.astype(np.int64), 12)
+    return {
+        "YYYY": years + 1970,
+        "MM": month + 1,
+        "DD": days - months.astype("datetime64[D]").astype(np.int64) + 1,
+        "HH24": micros // HOUR,
+        "MI": micros // MINUTE % 60,
+        "SS": micros // SECOND % 60,
+        "MS": micros % SECOND // 1000,
+        "US": micros % SECOND,
+    }

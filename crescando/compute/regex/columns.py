@@ -1,0 +1,85 @@
+"""Applies one or many patterns to many encoded strings.
+
+One pass of automata serves all patterns. Where they only approximate a pattern, RE2 checks the strings that
+they accept. Arrow's build of it takes a whole array, and so runs without the interpreter's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.compute.columns.dictionary import Dictionary
+from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.expressions.patterns import Automata
+from crescando.compute.expressions.work import WORK
+from crescando.compute.kernels.base import U32
+
+if TYPE_CHECKING:
+    from crescando.compute.regex.program import CompiledPattern
+
+ROWS_MIN = 16
+"""Arrow compiles the pattern in every call, which fewer strings do not repay."""
+
+_BYTES_PER_CALL = 1_024
+"""RE2 reads about this much in the time of one call of a Python function."""
+
+
+def _arrow(strings: StringArray) -> Any:
+    import pyarrow as pa
+
+    WORK.calls += len(strings.heap) // _BYTES_PER_CALL
+    buffers = [None, pa.py_buffer(strings.offsets.astype(np.int64)), pa.py_buffer(strings.heap)]
+    return pa.Array.from_buffers(pa.large_string(), len(strings), buffers)
+
+
+def can_replace(program: CompiledPattern, *, is_global: bool) -> bool:
+    """Return whether `replaced` is exact. For a first match, Arrow searches again without its context."""
+    return program.is_unambiguous and (is_global or program.matches_once or not program.has_constraints)
+
+
+def replaced(
+    program: CompiledPattern, strings: StringArray, replacement: str, *, is_global: bool
+) -> list[str]:
+    """Replace all matches or the first, if `can_replace`. The replacement is in RE2's syntax."""
+    import pyarrow.compute as pc
+
+    WORK.calls += len(strings)
+    n_max = None if is_global or program.matches_once else 1
+    found = pc.replace_substring_regex(_arrow(strings), program.source, replacement, max_replacements=n_max)
+    return list(found.to_pylist())
+
+
+def matching(program: CompiledPattern, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:
+    """Return which strings contain a match. The caller checks `CompiledPattern.bytes_max`."""
+    if len(codes) < ROWS_MIN or not program.is_plain:
+        return np.fromiter(map(program.test, dictionary.decode(codes)), np.bool_, len(codes))
+    import pyarrow.compute as pc
+
+    array = _arrow(dictionary.take(codes))
+    bits = np.frombuffer(pc.match_substring_regex(array, program.source).buffers()[1], np.uint8)
+    return np.unpackbits(bits, count=len(codes), bitorder="little").view(np.bool_)
+
+
+class RegexAutomata(Automata):
+    """Automata whose final bits are corrected to be exact. A pattern's bit is that of its first chain."""
+
+    def __init__(self, programs: Sequence[CompiledPattern]) -> None:
+        distinct = dict.fromkeys(programs)
+        super().__init__([chain for each in distinct for chain in each.approximation.chains])
+        ends = zip(self.words, self.bits, strict=True)
+        self._ends = {each: list(islice(ends, len(each.approximation.chains))) for each in distinct}
+        self.words, self.bits = ([self._ends[each][0][n] for each in programs] for n in (0, 1))
+
+    def _correct(self, finals: U32, dictionary: Dictionary, codes: NDArray[Any]) -> None:
+        for program, ((word, bit), *others) in self._ends.items():
+            for other_word, other_bit in others:
+                finals[word] |= (finals[other_word] >> other_bit & 1) << bit
+            if not program.approximation.is_exact:
+                rows = (finals[word] & np.uint32(1 << bit) != 0).nonzero()[0]
+                finals[word, rows[~matching(program, dictionary, codes[rows])]] ^= np.uint32(1 << bit)

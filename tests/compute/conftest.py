@@ -1,0 +1,1 @@
+from tests.engine.conftest import kernel_set, kernels_in_turn  # noqa: F401
