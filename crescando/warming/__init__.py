@@ -20,11 +20,11 @@ import threading
 from pathlib import Path
 from typing import Literal
 
+from crescando.common.children import python_command
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.threads import Mutex
 from crescando.compute import kernels
-from crescando.runtime.children import python_command
 from crescando.warming import cache, compiler, linked
 from crescando.warming.cache import folder
 from crescando.warming.sources import compiled_modules

@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from crescando.common.cgroups import usable_cores
-from crescando.runtime.children import python_command
+from crescando.common.children import python_command
 from crescando.warming.cache import ASSISTANT
 from crescando.warming.sources import LAST
 

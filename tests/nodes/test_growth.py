@@ -12,6 +12,7 @@ import pytest
 from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
+from crescando.common.children import python_command
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.credentials import client_credentials
@@ -19,7 +20,6 @@ from crescando.nodes.launch.additions import add_storage
 from crescando.nodes.launch.doctor import run_checks
 from crescando.nodes.launch.run_directory import find_running, is_alive
 from crescando.nodes.monitor.health import fetch_health
-from crescando.runtime.children import python_command
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.scale import full_only
 

@@ -16,6 +16,7 @@ import pytest
 from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
+from crescando.common.children import python_command
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes import discovery
 from crescando.nodes.clusterfile import read_cluster_file
@@ -30,7 +31,6 @@ from crescando.nodes.recovery.genesis import founding_genesis
 from crescando.protocol.discovery import NodeStatus, ProcessState, Vitals
 from crescando.routing.roster import NodeRecord
 from crescando.routing.store import decode_config
-from crescando.runtime.children import python_command
 from crescando.transport.credentials import FileCredentials
 from tests.nodes.clusters import PATIENCE_S, free_ports, until, write_cluster
 from tests.scale import full_only

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 import crescando
-from crescando.runtime.children import python_command
+from crescando.common.children import python_command
 from crescando.transport.sockets import SocketTransport
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.nodes.slow_link import SlowLink

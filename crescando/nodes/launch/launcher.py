@@ -28,6 +28,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.common.children import python_command
 from crescando.composition.components import Components
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
@@ -45,7 +46,6 @@ from crescando.nodes.launch.run_directory import (
 from crescando.nodes.server.lifecycle import EXIT_DATA_LOST, EXIT_OK, EXIT_REFUSED, READY_S, STOP_TIMEOUT_S
 from crescando.nodes.server.systemd import notify
 from crescando.process import LEFT
-from crescando.runtime.children import python_command
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import compiling
 

@@ -16,8 +16,8 @@ from typing import Any
 
 import msgspec
 
+from crescando.common.children import python_command
 from crescando.routing.batch import Message
-from crescando.runtime.children import python_command
 from crescando.testing.conformance.decisions import decide
 from crescando.testing.conformance.rules import ConformanceError
 

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from crescando.cli.main import main
-from crescando.runtime.children import python_command
+from crescando.common.children import python_command
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.test_growth import write_file
 from tests.scale import full_only
