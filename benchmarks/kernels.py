@@ -1,6 +1,6 @@
 """Keeps the loading of kernels out of measurements."""
 
-from crescando.warming import warm_kernels
+from crescando.compute.warming import warm_kernels
 
 
 def wait_for_kernels() -> None:

@@ -19,9 +19,9 @@ from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
 from benchmarks.reuse import no_reuse_setting
 from crescando.certificates import Authority
+from crescando.compute.warming import compiling
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.types import ProcessId
-from crescando.warming import compiling
 
 ROUTERS = 3
 TIMEOUT_S = 400.0

@@ -28,7 +28,7 @@ CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "
 SPARK_PLANNING = "crescando/spark/pushdown/planner.py", "pickle"
 """Spark pickles a data source and its partitions between its own processes. None of that reaches a store."""
 CODE_CARRYING_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
-KERNEL_ANALYSIS = "crescando/warming/linking/exports.py", "compile"
+KERNEL_ANALYSIS = "crescando/compute/warming/linking/exports.py", "compile"
 """The linker compiles the package's own source to list the names that it reads, and does not run it."""
 CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
 
@@ -119,7 +119,7 @@ def check(path: str, source: str) -> list[Fault]:
         *_check_lazy(path, found),
         *_check_code_carrying(path, tree, found),
     ]
-    if within(name, CORES):
+    if within(name, CORES) and not within(name, ("compute.warming",)):
         faults += _check_purity(path, tree, found)
     return faults
 

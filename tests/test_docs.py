@@ -16,7 +16,7 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
-from crescando.warming import VARIABLE
+from crescando.compute.warming import VARIABLE
 from tests.scale import FULL
 
 ROOT = Path(__file__).parent.parent

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import pytest
 
-from crescando import warming
+from crescando.compute import warming
 from crescando.compute.kernels.program_format import SEGMENT_ZONES, ZONE_ROWS
 from crescando.engine.scan.programs.reuse.changes import ZoneChanges
 from crescando.engine.scan.programs.states import StateVersion

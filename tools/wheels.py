@@ -15,7 +15,7 @@ from pathlib import Path
 
 from packaging.tags import sys_tags
 
-from crescando.warming import cache, linked, toolchain
+from crescando.compute.warming import cache, linked, toolchain
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -54,7 +54,7 @@ def add_kernels(pure_wheel: Path, kernels: Path, target: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         _run("wheel", "unpack", "--dest", scratch, pure_wheel)
         (contents,) = Path(scratch).iterdir()
-        bundled = contents / "crescando" / "warming" / linked.BUNDLED.name
+        bundled = contents / "crescando" / "compute" / "warming" / linked.BUNDLED.name
         shutil.copytree(kernels, bundled, ignore=shutil.ignore_patterns("__pycache__"))
         # The library contains numba's runtime, so its licenses accompany it.
         for file in importlib.metadata.files("numba") or ():

@@ -23,7 +23,7 @@ from benchmarks.application.workloads import FOUR_INDEXES, MIX, OUTPUT, WORKLOAD
 from benchmarks.reuse import no_reuse_setting, without_reuse
 from crescando import agg
 from crescando.compute import kernels
-from crescando.warming import warm_kernels
+from crescando.compute.warming import warm_kernels
 
 Outcomes = list[tuple[Any, float]]
 """The result and the latency of each call."""

@@ -26,7 +26,7 @@ import crescando
 from benchmarks.peers.databases.postgres_server import PostgresServer, unavailable
 from benchmarks.reuse import without_reuse
 from crescando import agg
-from crescando.warming import warm_kernels
+from crescando.compute.warming import warm_kernels
 
 KEYS, IN_FLIGHT, BATCH, CONNECTIONS = 100_000, 1024, 256, 16
 STRIDE = 7919

@@ -25,8 +25,8 @@ from benchmarks.engine.plan import QUICK, Plan, Stock, tiny
 from benchmarks.report import machine, out_path, parser_of, progress, publish
 from benchmarks.verdicts import Outcome, outcome
 from crescando.compute import kernels
+from crescando.compute.warming import warm_kernels
 from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_interpreter
-from crescando.warming import warm_kernels
 
 MEASURES: dict[str, Callable[[Stock], Outcome]] = {
     "reads": reads.measure_reads,

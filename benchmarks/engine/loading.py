@@ -25,7 +25,7 @@ from benchmarks.report import ROOT
 from benchmarks.tickets.generate import tickets, value_bytes
 from benchmarks.verdicts import Goal, Outcome, judge
 from crescando.compute import kernels
-from crescando.warming import VARIABLE, warm_kernels
+from crescando.compute.warming import VARIABLE, warm_kernels
 
 PIECE_ROWS = 1 << 18
 

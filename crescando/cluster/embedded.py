@@ -35,6 +35,7 @@ from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_
 from crescando.composition.hosting import Processes
 from crescando.composition.kernel_demand import load_kernels_on_demand
 from crescando.composition.sole_replica import SoleReplica
+from crescando.compute.warming import load_linked
 from crescando.dashboard import PORT
 from crescando.durability.directory import checked_root, locked
 from crescando.durability.local_disk import LocalSource
@@ -52,7 +53,6 @@ from crescando.transport.base import NetworkTransport
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
-from crescando.warming import load_linked
 
 if TYPE_CHECKING:
     from crescando.administration.status import ClusterStatus, ProcessStatus

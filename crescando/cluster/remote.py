@@ -33,6 +33,7 @@ from crescando.common.logs import get_logger
 from crescando.common.signals import refuse_reentry
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.naming import ProcessName, identify
+from crescando.compute.warming import load_linked
 from crescando.errors import (
     CredentialsError,
     CrescandoError,
@@ -71,7 +72,6 @@ from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import SCHEME
 from crescando.types import FULL_RING, KeyRange, ProcessId
-from crescando.warming import load_linked
 
 logger = get_logger(__name__)
 

@@ -17,12 +17,12 @@ from itertools import islice
 from typing import Any
 
 import crescando
+from crescando.compute.warming import compiling, progress, warm_kernels
 from crescando.demo.comparison_report import Comparison, Measurement
 from crescando.demo.flights import NAMES, Flights, load_flights
 from crescando.demo.queries import FILTERED, N_KINDS, Query, queries, sample_rows
 from crescando.demo.runner import LOAD_TIMEOUT_S
 from crescando.demo.statements import TABLE, table_schema, to_columns
-from crescando.warming import compiling, progress, warm_kernels
 
 CLIENTS = 256
 SECONDS = 3.0

@@ -7,9 +7,9 @@ import shlex
 import sys
 from dataclasses import dataclass
 
+from crescando.compute.warming import VARIABLE
 from crescando.demo.flights import N_FLIGHTS
 from crescando.demo.queries import Query
-from crescando.warming import VARIABLE
 
 
 @dataclass(frozen=True, slots=True)

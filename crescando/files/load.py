@@ -38,6 +38,8 @@ from crescando.client.table import Table
 from crescando.common.dates import dt
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.compute.warming import hasten
+from crescando.compute.warming.sources import FOR_LOADS
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
@@ -68,8 +70,6 @@ from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type
 from crescando.types import NAMELESS
-from crescando.warming import hasten
-from crescando.warming.sources import FOR_LOADS
 
 LEASE_S = 600.0
 """How long the rows of a killed loader stay staged, and how long a commit may take."""

@@ -16,8 +16,7 @@ from types import ModuleType
 
 import pytest
 
-from crescando import warming
-from crescando.compute import kernels
+from crescando.compute import kernels, warming
 
 HAS_COMPILED_KERNELS = warming.is_bundled() or importlib.util.find_spec("numba") is not None
 

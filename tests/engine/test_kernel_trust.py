@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import crescando
-from crescando import warming
+from crescando.compute import warming
 from crescando.compute.kernels import comparing
-from crescando.warming import cache, linked, trust
+from crescando.compute.warming import cache, linked, trust
 from tests.engine.compiled import compiled_module
 
 NOBODY = 65534

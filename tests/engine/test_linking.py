@@ -11,7 +11,7 @@ import zipfile
 import numpy as np
 import pytest
 
-from crescando.warming import boxing, linked, linking, sources, toolchain
+from crescando.compute.warming import boxing, linked, linking, sources, toolchain
 from tools import wheels
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(toolchain.missing() is not None, reason="it cannot link")]
@@ -91,7 +91,7 @@ def test_results_and_errors_are_those_of_numba(sample):
 def test_an_error_does_not_import_numba(sample):
     program = """
 import pathlib, sys
-from crescando.warming import linked
+from crescando.compute.warming import linked
 try:
     linked.load(pathlib.Path(sys.argv[1]))[0].allocate(-1)
 except ValueError:
@@ -136,7 +136,7 @@ def test_a_library_that_does_not_match_is_not_loaded(sample, tmp_path, monkeypat
 def test_a_platform_wheel_has_the_kernels_and_does_not_require_numba(sample, tmp_path):
     requirements = ["numpy>=2", 'numba>=0.62; python_version < "3.16"', 'numba>=0.62; extra == "kernels"']
     files = {
-        "crescando/warming/__init__.py": "",
+        "crescando/compute/warming/__init__.py": "",
         "crescando-1.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         "crescando-1.dist-info/METADATA": "".join(f"Requires-Dist: {each}\n" for each in requirements),
     }
@@ -151,5 +151,5 @@ def test_a_platform_wheel_has_the_kernels_and_does_not_require_numba(sample, tmp
         wheel.extractall(tmp_path / "installed")
         metadata = email.message_from_bytes(wheel.read("crescando-1.dist-info/METADATA"))
     assert metadata.get_all("Requires-Dist") == [requirements[0], requirements[2]]
-    assert linked.why_unusable(bundled := tmp_path / "installed/crescando/warming/bundled") is None
+    assert linked.why_unusable(bundled := tmp_path / "installed/crescando/compute/warming/bundled") is None
     assert (bundled / "numba-LICENSE").exists()

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from crescando import warming
-from crescando.warming import cache, linked, toolchain
+from crescando.compute import warming
+from crescando.compute.warming import cache, linked, toolchain
 from tests.engine.compiled import using
 
 PROGRAM = """
@@ -15,13 +15,13 @@ import pathlib, sys
 sys.addaudithook(lambda event, _: event == "subprocess.Popen" and print("started a process"))
 sys.modules["numba"] = None
 import numpy as np, crescando
-from crescando.warming import linked
+from crescando.compute.warming import linked
 linked.BUNDLED = pathlib.Path(sys.argv[1])
 with crescando.open() as store:
     table = store.create_table("t", like={"id": [1], "v": [1]}, primary_key="id")
     table.insert({"id": np.arange(1_000_000), "v": np.arange(1_000_000) % 7}).result()
     print(table.explain("v = 3")[0].explained.kernels, store.sql("SELECT count(*) FROM t WHERE v = 3").rows())
-    crescando.warming.warm_kernels().join()
+    crescando.compute.warming.warm_kernels().join()
 """
 
 

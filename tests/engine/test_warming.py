@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from crescando import warming
+from crescando.compute import warming
 from crescando.compute.kernels import comparing
-from crescando.warming import assistant, cache, compiler, sources, toolchain
+from crescando.compute.warming import assistant, cache, compiler, sources, toolchain
 from tests.engine.compiled import compiled_module
 from tests.scale import full_only
 
@@ -197,7 +197,7 @@ def test_numba_loads_the_kernels_on_a_machine_that_cannot_link(tmp_path):
 @pytest.mark.slow
 @pytest.mark.skipif(toolchain.missing() is not None, reason="it cannot link")
 def test_a_failure_to_link_is_not_repeated_and_leaves_no_folders(tmp_path, monkeypatch):
-    from crescando.warming import linking
+    from crescando.compute.warming import linking
 
     attempts = []
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from crescando.warming import VARIABLE
+from crescando.compute.warming import VARIABLE
 
 
 @pytest.fixture(autouse=True, scope="module")

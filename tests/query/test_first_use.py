@@ -5,11 +5,11 @@ import pyarrow.parquet as pq
 import pytest
 
 import crescando
+from crescando.compute.warming import warm_kernels
 from crescando.engine.scan import executors
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.string_cleanup import StringCleanup
 from crescando.query.execute.joins import statistics
-from crescando.warming import warm_kernels
 from tests.engine.compiled import using
 from tests.engine.scan.programs.harness import spy
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from crescando.compute.warming import VARIABLE
 from crescando.spark import versions
-from crescando.warming import VARIABLE
 from tests.client.partitioners import distribution
 from tests.system import JDBC_DRIVER, missing
 

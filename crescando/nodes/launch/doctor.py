@@ -21,6 +21,9 @@ from pathlib import Path
 from typing import Literal
 
 from crescando.composition.components import Components
+from crescando.compute.warming import VARIABLE, compiling, is_bundled
+from crescando.compute.warming import folder as kernel_cache
+from crescando.compute.warming.trust import why_unsafe_cache
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.levels import VERSION
@@ -36,9 +39,6 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.spec import default_min_replicas
 from crescando.transport.causes import REFUSED
 from crescando.transport.handshake import OTHER_PROTOCOL
-from crescando.warming import VARIABLE, compiling, is_bundled
-from crescando.warming import folder as kernel_cache
-from crescando.warming.trust import why_unsafe_cache
 
 Grade = Literal["good", "warning", "fault"]
 

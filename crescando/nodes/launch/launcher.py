@@ -30,6 +30,7 @@ import msgspec
 
 from crescando.common.children import python_command
 from crescando.composition.components import Components
+from crescando.compute.warming import compiling
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
 from crescando.nodes.credentials import certificate_for
@@ -47,7 +48,6 @@ from crescando.nodes.server.lifecycle import EXIT_DATA_LOST, EXIT_OK, EXIT_REFUS
 from crescando.nodes.server.systemd import notify
 from crescando.process import LEFT
 from crescando.transport.credentials import FileCredentials
-from crescando.warming import compiling
 
 RESTART_S = 1.0
 """Delay before a restart; it doubles whenever a node fails within `STABLE_S`, before it was ready."""

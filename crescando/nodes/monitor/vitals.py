@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from time import process_time
 
+from crescando.compute.warming import is_loading
 from crescando.durability.directory import DataDirectory
 from crescando.durability.node_disk import NodeDisk
 from crescando.process import ProcessCore, Usage
@@ -14,7 +15,6 @@ from crescando.routing.ecast.router import Router
 from crescando.routing.roster import Roster
 from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.transport.network import NetworkTransport
-from crescando.warming import is_loading
 
 
 class Gauges:

@@ -29,6 +29,8 @@ from crescando.common.cgroups import usable_cores
 from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
+from crescando.compute.warming import hasten, warm_kernels
+from crescando.compute.warming.sources import FOR_LOADS
 from crescando.durability.directory import DataDirectory, locked
 from crescando.durability.journal import DiskJournal
 from crescando.durability.log_ends_file import LogEndsFile
@@ -93,8 +95,6 @@ from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.types import ProcessId
-from crescando.warming import hasten, warm_kernels
-from crescando.warming.sources import FOR_LOADS
 
 logger = get_logger(__name__)
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
 from crescando.common.logs import get_logger
+from crescando.compute.warming import warm_kernels
 from crescando.errors import SpecError
-from crescando.warming import warm_kernels
 from crescando_postgres import auth
 from crescando_postgres.activity import signals, views  # noqa: F401  # They register functions and views.
 from crescando_postgres.activity.forwarding import CancelForwarder

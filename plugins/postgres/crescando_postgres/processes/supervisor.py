@@ -16,8 +16,8 @@ from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
 
 from crescando.common.logs import get_logger
+from crescando.compute.warming import warm_kernels
 from crescando.errors import ClosedError, SpecError
-from crescando.warming import warm_kernels
 from crescando_postgres import auth
 from crescando_postgres.activity.backends import Census, summed
 from crescando_postgres.activity.monitor import Monitor

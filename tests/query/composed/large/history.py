@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import crescando
-from crescando import warming
+from crescando.compute import warming
 from crescando.engine.scan.programs.teams import MEMBERS_MIN
 from crescando.files import load_file
 from crescando.spec import ClusterSpec

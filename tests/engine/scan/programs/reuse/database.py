@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 import crescando
-from crescando import warming
+from crescando.compute import warming
 from crescando.compute.kernels.program_format import ZONE_ROWS
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.reuse import questions, refresh

@@ -20,8 +20,8 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from crescando.warming import trust
-from crescando.warming.sources import compiled_modules, kernels_digest
+from crescando.compute.warming import trust
+from crescando.compute.warming.sources import compiled_modules, kernels_digest
 
 if TYPE_CHECKING:
     from filelock import BaseFileLock

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import ModuleType
 
 from crescando.compute import kernels
-from crescando.warming import sources, trust
+from crescando.compute.warming import sources, trust
 
 BUNDLED = Path(__file__).with_name("bundled")
 """The linked folder of a platform wheel."""

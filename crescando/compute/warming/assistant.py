@@ -8,8 +8,8 @@ from pathlib import Path
 
 from crescando.common.cgroups import usable_cores
 from crescando.common.children import python_command
-from crescando.warming.cache import ASSISTANT
-from crescando.warming.sources import LAST
+from crescando.compute.warming.cache import ASSISTANT
+from crescando.compute.warming.sources import LAST
 
 MODULES = tuple(f"{name}_compiled" for name in LAST)
 """The last modules, which take about as long as all others together."""

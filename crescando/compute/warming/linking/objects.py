@@ -17,7 +17,7 @@ from numba import types
 from numba.core.registry import cpu_target
 from numba.np.numpy_support import as_dtype
 
-from crescando.warming.linking.exports import Exports
+from crescando.compute.warming.linking.exports import Exports
 
 _LAYOUTS = {"A": "0", "C": "NPY_ARRAY_C_CONTIGUOUS", "F": "NPY_ARRAY_F_CONTIGUOUS"}
 

@@ -5,7 +5,7 @@ import os
 import sys
 from pathlib import Path
 
-from crescando.warming import cache, compiler, folder, is_bundled, main, toolchain
+from crescando.compute.warming import cache, compiler, folder, is_bundled, main, toolchain
 
 
 def _compile(directory: Path, *, waits: bool) -> None:

@@ -1,4 +1,4 @@
-"""Links compiled kernels into a folder that `warming.linked` loads without numba.
+"""Links compiled kernels into a folder that `compute.warming.linked` loads without numba.
 
 The folder holds an extension module with the machine code, the few plain Python functions of the kernel
 modules as generated source, and a manifest. Importing this package imports numba.
@@ -19,9 +19,9 @@ from types import ModuleType
 import numba
 import numpy as np
 
-from crescando.warming import linked, toolchain
-from crescando.warming.linking.exports import exports_of
-from crescando.warming.linking.objects import write_objects
+from crescando.compute.warming import linked, toolchain
+from crescando.compute.warming.linking.exports import exports_of
+from crescando.compute.warming.linking.objects import write_objects
 
 _RUNTIME = Path(__file__).with_name("runtime.c")
 _NUMBA = Path(numba.__file__).parent

@@ -8,15 +8,15 @@ from pathlib import Path
 from types import ModuleType
 
 from crescando.compute import kernels
-from crescando.warming import cache, linked, toolchain
-from crescando.warming.sources import compiled_modules
+from crescando.compute.warming import cache, linked, toolchain
+from crescando.compute.warming.sources import compiled_modules
 
 
 def import_module(directory: Path, name: str) -> ModuleType:
     """Import one module of compiled kernels with numba, compiling it into `directory` if necessary."""
     import numba
 
-    from crescando.warming import boxing, locator
+    from crescando.compute.warming import boxing, locator
 
     if getattr(numba.config, "DISABLE_JIT", False):
         raise OSError("numba's compiler is disabled by DISABLE_JIT")
@@ -75,7 +75,7 @@ def _compile_or_repair(directory: Path) -> list[ModuleType]:
 
 def compile_modules(directory: Path) -> list[ModuleType]:
     """Publish each module as soon as it is compiled, so that other processes can load it before the rest."""
-    from crescando.warming.assistant import Assistant
+    from crescando.compute.warming.assistant import Assistant
 
     modules, n_published = [], len(cache.ready_modules(directory))
     with Assistant(directory) as assistant:
@@ -91,7 +91,7 @@ def _link(modules: list[ModuleType], directory: Path) -> None:
     if toolchain.missing() is not None:
         return
     try:
-        from crescando.warming.linking import link
+        from crescando.compute.warming.linking import link
 
         link(modules, folder := cache.linked_folder(directory))
         # Otherwise the first application would create it, and its umask could admit other users.

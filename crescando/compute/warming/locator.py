@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 from numba.core import caching, config
 
-from crescando.warming.sources import SOURCES, source_digest
+from crescando.compute.warming.sources import SOURCES, source_digest
 
 _digest = cache(source_digest)
 

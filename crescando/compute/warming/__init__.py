@@ -25,9 +25,9 @@ from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.threads import Mutex
 from crescando.compute import kernels
-from crescando.warming import cache, compiler, linked
-from crescando.warming.cache import folder
-from crescando.warming.sources import compiled_modules
+from crescando.compute.warming import cache, compiler, linked
+from crescando.compute.warming.cache import folder
+from crescando.compute.warming.sources import compiled_modules
 
 __all__ = ["VARIABLE", "compiling", "folder", "load", "main", "warm_kernels"]
 
@@ -41,7 +41,7 @@ _POLL_S = 0.5
 _WAIT_S, _WAIT_POLL_S = 3.0, 0.05
 """numba holds the interpreter lock for about as long as this wait, which a short program cannot recoup."""
 
-_log = get_logger(__name__)
+_log = get_logger("crescando.warming")
 _lock = Mutex()
 _thread: threading.Thread | None = None
 _urgent: tuple[str, ...] | None = None
@@ -206,7 +206,7 @@ def _why_unavailable() -> str | None:
 
 
 def _command(directory: Path) -> list[str]:
-    return python_command(__name__, str(directory), "--no-wait")
+    return python_command("crescando.warming", str(directory), "--no-wait")
 
 
 def _warm(compiles: bool) -> None:
