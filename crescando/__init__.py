@@ -53,6 +53,7 @@ from crescando import errors
 if TYPE_CHECKING:
     from crescando.backups.backup import backup, restore
     from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
+    from crescando.catalog.datatypes.intervals import Interval
     from crescando.client import agg
     from crescando.client.bulk.load import Load
     from crescando.client.bulk.staged_part import StagedPart
@@ -75,7 +76,6 @@ if TYPE_CHECKING:
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
-    from crescando.datatypes.intervals import Interval
     from crescando.expressions import functions
     from crescando.expressions.binder.arguments import expr
     from crescando.expressions.expression import Expr, col, lit, param
@@ -179,7 +179,7 @@ _EXPORTS = {
     "client.write_batch": "WriteBatch",
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
-    "datatypes.intervals": "Interval",
+    "catalog.datatypes.intervals": "Interval",
     "backups.backup": "backup restore",
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",

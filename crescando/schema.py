@@ -28,6 +28,10 @@ from crescando.catalog.constraints import (
     renamed_in,
     with_columns_renamed,
 )
+from crescando.catalog.datatypes import TYPES
+from crescando.catalog.datatypes import DataType as DataType
+from crescando.catalog.datatypes.registry import DIGITS_MAX as DIGITS_MAX
+from crescando.catalog.datatypes.strings import StringType as StringType
 from crescando.catalog.names import (
     COLLATION,
     ENTRY_KINDS,
@@ -42,10 +46,6 @@ from crescando.catalog.names import (
 )
 from crescando.catalog.originals import Original, after_column_rename
 from crescando.catalog.user_types import DOMAIN_CHECK, TYPE_ENTRY, VALUE, Domain, EnumType, enums_in
-from crescando.datatypes import TYPES
-from crescando.datatypes import DataType as DataType
-from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
-from crescando.datatypes.strings import StringType as StringType
 from crescando.errors import PluginError, SpecError, StatementError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId

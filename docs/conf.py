@@ -14,8 +14,8 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 import crescando
+from crescando.catalog.datatypes import registry as types
 from crescando.compute.functions.reference import postgres_table, reference_table
-from crescando.datatypes import registry as types
 
 project = "crescando"
 release = crescando.__version__

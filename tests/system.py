@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.peers.databases import postgres_server
-from crescando.datatypes.collations import collation_named
+from crescando.catalog.datatypes.collations import collation_named
 from crescando.nodes.launch.doctor import JAVA_MIN, check_java
 
 JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")

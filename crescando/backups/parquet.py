@@ -10,12 +10,12 @@ from zlib import crc32
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_stored import stored_arrow
 from crescando.compute.statement.partition import carries_positions
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.durability import format as stored
 from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import Disk

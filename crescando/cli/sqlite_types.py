@@ -15,9 +15,9 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.cli.sqlite_values import Value, as_number
 from crescando.common.dates import dt
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import CrescandoError
 from crescando.schema import DataType
 from crescando.sql.constant import parse_datetime

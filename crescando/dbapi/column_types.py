@@ -15,10 +15,10 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql.base import PGDialect, PGTypeCompiler
 from sqlalchemy.dialects.postgresql.types import PGUuid
 
+from crescando.catalog.datatypes.array_literals import join_array
+from crescando.catalog.datatypes.intervals import Interval, span_of
 from crescando.catalog.user_types import EnumType
 from crescando.common.dates import dt
-from crescando.datatypes.array_literals import join_array
-from crescando.datatypes.intervals import Interval, span_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.type_names import type_name

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from crescando.catalog.datatypes import BY_CLASS, TYPES
 from crescando.common.dates import dt
-from crescando.datatypes import BY_CLASS, TYPES
 from crescando.schema import DataType
 
 

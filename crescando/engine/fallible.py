@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.statement.shape import Apply, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DataType
 
 _TOTAL = frozenset(

@@ -12,12 +12,12 @@ from decimal import Decimal
 from functools import partial, reduce
 from typing import Any, ClassVar, NoReturn
 
+from crescando.catalog.datatypes import TYPES
+from crescando.catalog.datatypes.intervals import Interval
 from crescando.common.dates import dt
 from crescando.compute.expressions import case
 from crescando.compute.functions import plugins
 from crescando.compute.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
-from crescando.datatypes import TYPES
-from crescando.datatypes.intervals import Interval
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType

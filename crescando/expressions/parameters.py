@@ -20,8 +20,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.common.dates import dt
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.expressions.exact import compared
 from crescando.expressions.expression import Expr, InList, Literal, Placeholder, with_children

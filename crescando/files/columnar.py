@@ -11,10 +11,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.arrow_strings import decoded, is_parsed
 from crescando.client.data.inference import WIDE_SCALE, infer_type
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError, TypeMismatchError
 from crescando.files import casts
 from crescando.files.base import Findings, Options, RowBatch, find_name, shown

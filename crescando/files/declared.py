@@ -10,10 +10,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.datatypes import elements, json
-from crescando.datatypes.array_literals import join_array, mapped, split_array
-from crescando.datatypes.datetimes import microseconds
-from crescando.datatypes.registry import DataError
+from crescando.catalog.datatypes import elements, json
+from crescando.catalog.datatypes.array_literals import join_array, mapped, split_array
+from crescando.catalog.datatypes.datetimes import microseconds
+from crescando.catalog.datatypes.registry import DataError
 from crescando.errors import FileError, TypeMismatchError
 from crescando.files import dates
 from crescando.files.base import Findings, Indices, Mask, matches, shown

@@ -27,13 +27,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando.catalog.constraints import quoted
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.catalog.names import DATABASE, resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_strings import concat, is_parsed, json_string, json_values, spell
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path

@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import json as arrow_json
 
-from crescando.datatypes.array_literals import join_array
+from crescando.catalog.datatypes.array_literals import join_array
 from crescando.errors import FileError
 from crescando.files.base import Cells, Findings, RowBatch, as_numpy, matches, shown
 from crescando.files.source import SourceFile, count_lines, split_lines

@@ -19,8 +19,8 @@ from typing import Any
 
 import pyarrow as pa
 
+from crescando.catalog.datatypes.documents import to_json
 from crescando.client.data.arrow_strings import json_string, json_values
-from crescando.datatypes.documents import to_json
 
 _PRIMITIVE, _SHORT_STRING, _OBJECT, _ARRAY = range(4)
 

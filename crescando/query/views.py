@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.catalog.access import with_initial_access
+from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.names import (
     CALLED_PLUGINS,
     FORMER_SOURCES,
@@ -28,7 +29,6 @@ from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
-from crescando.datatypes import STORED_AS
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened

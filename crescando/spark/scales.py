@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.query.logical import plan, walk
 from crescando.schema import DataType

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from crescando.datatypes import BY_CLASS
-from crescando.datatypes.arrays import array_type
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.catalog.datatypes import BY_CLASS
+from crescando.catalog.datatypes.arrays import array_type
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.registry import Choice
 from crescando.schema import ColumnDef, DataType, Partition, TableSchema, select_partition

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import quoted
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.catalog.names import FRAME_TYPES
 from crescando.client.execution.dispatcher import Catalog
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import StatementError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 

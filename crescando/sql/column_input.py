@@ -16,14 +16,14 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes import json, uuids, vardecimal
+from crescando.catalog.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.arrays import LAYOUTS
+from crescando.catalog.datatypes.documents import Document, to_json
+from crescando.catalog.datatypes.precisions import PRECISIONS, ROUNDING, with_precision
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.strings import StringType
 from crescando.compute.statement.shape import Scalar
-from crescando.datatypes import json, uuids, vardecimal
-from crescando.datatypes.array_literals import mapped
-from crescando.datatypes.arrays import LAYOUTS
-from crescando.datatypes.documents import Document, to_json
-from crescando.datatypes.precisions import PRECISIONS, ROUNDING, with_precision
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.strings import StringType
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Constant, converted, to_stored, with_elements

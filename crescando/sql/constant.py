@@ -23,12 +23,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.common.dates import dt
-from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.scaled import UNITS_MAX
-from crescando.compute.statement.shape import Scalar
-from crescando.datatypes import BY_CLASS, datetimes, elements, vardecimal
-from crescando.datatypes.array_literals import (
+from crescando.catalog.datatypes import BY_CLASS, datetimes, elements, vardecimal
+from crescando.catalog.datatypes.array_literals import (
     ELEMENTS_MAX,
     Shifted,
     mapped,
@@ -36,11 +32,15 @@ from crescando.datatypes.array_literals import (
     starting_at,
     too_many,
 )
-from crescando.datatypes.arrays import LAYOUTS, array_type
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.documents import Document, to_json
-from crescando.datatypes.intervals import Interval
-from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.catalog.datatypes.arrays import LAYOUTS, array_type
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.documents import Document, to_json
+from crescando.catalog.datatypes.intervals import Interval
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
+from crescando.common.dates import dt
+from crescando.compute.columns.dtypes import PHYSICAL
+from crescando.compute.columns.scaled import UNITS_MAX
+from crescando.compute.statement.shape import Scalar
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 

@@ -14,7 +14,7 @@ from decimal import Decimal
 from itertools import count
 from typing import Any
 
-from crescando.datatypes.registry import DataError
+from crescando.catalog.datatypes.registry import DataError
 from crescando.errors import PredicateError, SqlError, StatementError
 from crescando.sql.constant import AssumedUtc, Numeral, parse_date, parse_datetime
 from crescando.sql.dialects import CRESCANDO, Dialect
@@ -110,7 +110,7 @@ def _truncated(name: str) -> str:
 
 def _unicode(found: re.Match[str], dialect: Dialect) -> tuple[str, str]:
     """Return the kind and the content of ``U&'string'`` or ``U&"name"``."""
-    from crescando.datatypes.unicode_escapes import decoded
+    from crescando.catalog.datatypes.unicode_escapes import decoded
 
     body, mark, start = found["body"], (found["mark"] or "'\\'")[1:-1], found.start("unicode")
     if not re.fullmatch(r"""[^0-9A-Fa-f+'"\s]""", mark):

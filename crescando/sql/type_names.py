@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from crescando.datatypes import TYPES
-from crescando.datatypes.arrays import array_type
+from crescando.catalog.datatypes import TYPES
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.tokens import TokenCursor

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando import create_function
-from crescando.datatypes.registry import TYPES
+from crescando.catalog.datatypes.registry import TYPES
 from tests.client.test_scalar_functions import declared  # noqa: F401
 from tests.thresholds import lowered_thresholds  # noqa: F401
 

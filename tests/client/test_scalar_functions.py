@@ -10,12 +10,12 @@ import pytest
 
 import crescando
 from crescando import agg, col, create_function, functions, registry
+from crescando.catalog.datatypes.registry import TYPES
 from crescando.cli.main import main
 from crescando.compute.functions import FUNCTIONS, plugins
 from crescando.compute.functions.registry import FAMILY_OF
 from crescando.compute.statement import plugin_failures
 from crescando.compute.statement.functions import OPERATORS
-from crescando.datatypes.registry import TYPES
 from crescando.engine.validate import terms_of
 from crescando.errors import ConflictError, CrescandoError, PluginError, ReadFailedError, StatementError
 from crescando.testing.acceptance import launched

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL, pack
 from crescando.client.data import sorting
 from crescando.client.execution import clauses
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.compute.columns import radix
 from crescando.compute.guard import GUARD, call_with
 from crescando.compute.statement.shape import Column, column_of
-from crescando.datatypes.vardecimal import VARDECIMAL, pack
 from crescando.engine.scan.read import rowset
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.interpreter.vectors import numbered, ordered

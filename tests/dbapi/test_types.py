@@ -11,7 +11,7 @@ from sqlalchemy.dialects import postgresql
 
 from crescando import DataType, dbapi
 from crescando.dbapi.column_types import NativeTime
-from tests.datatypes.values import fill, stored
+from tests.catalog.datatypes.values import fill, stored
 
 
 @pytest.fixture

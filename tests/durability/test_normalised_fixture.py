@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import crescando
-from tests.datatypes.spellings import KEY
+from tests.catalog.datatypes.spellings import KEY
 from tests.durability import sample
 
 

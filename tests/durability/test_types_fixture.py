@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import crescando
-from tests.datatypes.values import fill, stored
+from tests.catalog.datatypes.values import fill, stored
 from tests.durability import sample
 
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from crescando import Interval
-from crescando.datatypes.intervals import span_of
+from crescando.catalog.datatypes.intervals import span_of
 from tests.scale import scaled
 
 SEEDS = range(scaled(1, 4))

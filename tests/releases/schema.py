@@ -16,9 +16,9 @@ from typing import get_origin
 import msgspec
 from msgspec import inspect
 
+from crescando.catalog.datatypes.registry import TYPES
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.statement import functions, shape
-from crescando.datatypes.registry import TYPES
 from crescando.errors import TypeMismatchError
 from crescando.protocol import codec
 from crescando.schema import DataType

@@ -3,7 +3,7 @@
 import pytest
 
 from crescando.spark import extract, load, lookup
-from tests.datatypes.values import fill, schema_of, stored
+from tests.catalog.datatypes.values import fill, schema_of, stored
 from tests.scale import full_only
 from tests.spark.conftest import PATIENCE_S
 from tests.spark.tables import fresh

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
+from crescando.catalog.datatypes.temporal.zones import zone_of
 from crescando.compute.functions import NAMES
-from crescando.datatypes.temporal.zones import zone_of
 from crescando.errors import ReadFailedError, StatementError
 from crescando.expressions.parser import parse_expression
 from crescando.spark import extract

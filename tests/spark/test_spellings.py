@@ -11,7 +11,7 @@ from crescando.schema import DataType
 from crescando.spark import load, lookup
 from crescando.spark.arrow import arrow_rows
 from crescando.spark.types import is_checked_by_value, spark_type
-from tests.datatypes.spellings import SETUP, VALUES
+from tests.catalog.datatypes.spellings import SETUP, VALUES
 from tests.spark.tables import fresh
 
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from crescando.datatypes.temporal import datetime_strings
+from crescando.catalog.datatypes.temporal import datetime_strings
 from crescando.errors import PostgresError, TypeMismatchError
 from crescando.expressions.binder.fast_bind import FastFill
 from crescando.expressions.binder.spelled import only_spelling

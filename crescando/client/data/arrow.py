@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.intervals import Interval
 from crescando.client.data.arrow_stored import large_type, stored_arrow
 from crescando.client.data.sources import normalise_column
 from crescando.compute import kernels
@@ -23,7 +24,6 @@ from crescando.compute.expressions.decimal128 import from_decimal128
 from crescando.compute.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.compute.kernels.strings import compact_codes
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.intervals import Interval
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import (
     Mask,

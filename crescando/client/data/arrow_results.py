@@ -9,17 +9,17 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes import intervals
+from crescando.catalog.datatypes.array_literals import Shifted
+from crescando.catalog.datatypes.arrays import LAYOUTS
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL, scale_of
 from crescando.client.data.arrow_stored import expanded_bytes, large_type, stored_arrow
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.decimal128 import to_decimal128
 from crescando.compute.expressions.values import to_column
 from crescando.compute.statement.shape import Column
-from crescando.datatypes import intervals
-from crescando.datatypes.array_literals import Shifted
-from crescando.datatypes.arrays import LAYOUTS
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.temporal.units import DAY
-from crescando.datatypes.vardecimal import VARDECIMAL, scale_of
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.narrowing import widened

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.datatypes.documents import iso_duration
+from crescando.catalog.datatypes.documents import iso_duration
 from crescando.schema import DataType
 
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())

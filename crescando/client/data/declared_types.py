@@ -8,11 +8,11 @@ from typing import get_args, get_origin
 
 import numpy as np
 
+from crescando.catalog.datatypes.arrays import array_type
+from crescando.catalog.datatypes.registry import BY_CLASS
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.inference import infer_type
 from crescando.common.dates import dt
-from crescando.datatypes.arrays import array_type
-from crescando.datatypes.registry import BY_CLASS
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.expressions.expression import data_type
 from crescando.schema import DataType

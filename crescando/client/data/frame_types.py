@@ -9,12 +9,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.paged import Page
 from crescando.compute.expressions import wide
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.expressions.unpacked import value_of
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.protocol.narrowing import widened
 from crescando.schema import DataType
 

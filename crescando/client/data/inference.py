@@ -10,12 +10,12 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes import BY_CLASS
+from crescando.catalog.datatypes.arrays import array_type
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.sources import normalise_column, sample_columns
 from crescando.compute.statement.shape import Column
-from crescando.datatypes import BY_CLASS
-from crescando.datatypes.arrays import array_type
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.expressions.values.columns import is_nan
 from crescando.registry import Choice

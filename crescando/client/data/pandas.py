@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes import BY_CLASS
 from crescando.client.data.paged import Page
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.statement.shape import Column
-from crescando.datatypes import BY_CLASS
 from crescando.expressions.values.columns import concatenate
 from crescando.protocol.narrowing import widened
 from crescando.schema import DataType

@@ -16,6 +16,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
 from crescando.client.data.sorting import permuted, sort_order
 from crescando.compute import kernels
@@ -29,7 +30,6 @@ from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import read_failed
 from crescando.compute.statement.shape import Column, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import ColumnName, Expr, Ordering

@@ -20,6 +20,8 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.precisions import with_precision
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.defaults import (
     check_not_supplied,
@@ -43,8 +45,6 @@ from crescando.compute.statement.partition import (
 )
 from crescando.compute.statement.ranges import ranges_of_positions
 from crescando.compute.statement.shape import Column, Kind, Row, Shape
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.precisions import with_precision
 from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
 from crescando.expressions.binder.arguments import Returning, returning_of

@@ -14,12 +14,12 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import pack
 from crescando.compute.expressions.aggregate import accumulator_of
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.values import normalise_zero, to_column
 from crescando.compute.expressions.wide_scalars import decimal_of
 from crescando.compute.statement.shape import Column, Shape, Term
-from crescando.datatypes.vardecimal import pack
 from crescando.engine.base import Partials
 from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
 from crescando.protocol.result_block import TupleBlock

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from crescando.datatypes.array_literals import starting_at
+from crescando.catalog.datatypes.array_literals import starting_at
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
 

@@ -6,6 +6,6 @@ from typing import Any
 
 import numpy as np
 
-from crescando.datatypes import TYPES, DataType
+from crescando.catalog.datatypes import TYPES, DataType
 
 PHYSICAL: dict[DataType, np.dtype[Any]] = {kind: np.dtype(each.dtype) for kind, each in TYPES.items()}

@@ -21,6 +21,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, scale_of, unpack
 from crescando.compute import kernels
 from crescando.compute.columns import limbs as decimal_limbs
 from crescando.compute.columns.dtypes import PHYSICAL
@@ -61,7 +62,6 @@ from crescando.compute.kernels.ranking import merge_entries
 from crescando.compute.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.compute.statement.functions import AGGREGATES, DISTINCT_SUMS, SUMS, Percentile, aggregate_type
 from crescando.compute.statement.shape import Aggregate, Column
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, scale_of, unpack
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 

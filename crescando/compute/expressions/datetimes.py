@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.arithmetic import add
 from crescando.compute.expressions.values import Errors, errors_where
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.schema import DataType
 
 DAY_US = 86_400_000_000

@@ -23,6 +23,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.dictionary import Dictionary, unify_equality, unify_order
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import Mask, equal_to, less_than
@@ -65,7 +66,6 @@ from crescando.compute.functions.vectors import cached, completed, map_distinct,
 from crescando.compute.guard import IS_DIVISIBLE
 from crescando.compute.statement.functions import EAGER_COALESCE, LOOKUP, Cause
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DataType
 
 BOOL = DataType.BOOL

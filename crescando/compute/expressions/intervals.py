@@ -8,15 +8,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.values import Value, broadcast_array, distinct_codes, new_dictionary
-from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.schema import DataType
 
 INTERVAL = DataType("interval")
 _LAYOUT = np.dtype([("high", ">u2"), ("low", ">i8"), ("months", ">u4"), ("days", ">u4")])
-"""The stored form of `datatypes.intervals`."""
+"""The stored form of `catalog.datatypes.intervals`."""
 
 _HALF_32 = 1 << 31
 _LENGTH_MAX = 1 << 60

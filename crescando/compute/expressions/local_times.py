@@ -6,10 +6,10 @@ from functools import lru_cache
 
 import numpy as np
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.catalog.datatypes.temporal.zones import Zone
 from crescando.compute.columns.sort_keys import I64
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.temporal.units import DAY
-from crescando.datatypes.temporal.zones import Zone
 
 _COMPARISONS_MAX = 32
 """Up to this number of changes, comparing all rows with each is faster than a binary search."""

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.collations import collation_named
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.distinct import factorise
@@ -20,7 +21,6 @@ from crescando.compute.expressions.values import Value, interned
 from crescando.compute.kernels.base import I64
 from crescando.compute.kernels.digits import add_affixes, md5_digits, print_integers, read_hex
 from crescando.compute.kernels.strings import gather_slices
-from crescando.datatypes.collations import collation_named
 from crescando.schema import DataType
 
 _BYTES_MAX = 128

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.scaled import POWERS
@@ -15,7 +16,6 @@ from crescando.compute.expressions.values import Value, distinct_codes
 from crescando.compute.expressions.work import KERNEL_BYTES_PER_CALL, WORK
 from crescando.compute.kernels.base import I64, U8, Mask
 from crescando.compute.kernels.digits import read_decimals
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DataType
 
 

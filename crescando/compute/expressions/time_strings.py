@@ -6,6 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.temporal.patterns import Part, parts_of
+from crescando.catalog.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
+from crescando.catalog.datatypes.temporal.zones import offset_string
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.distinct import factorise
@@ -14,10 +18,6 @@ from crescando.compute.expressions.joining import constant, integers, joined, pa
 from crescando.compute.expressions.slices import Slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.kernels.base import U8
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.temporal.patterns import Part, parts_of
-from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
-from crescando.datatypes.temporal.zones import offset_string
 from crescando.schema import DataType
 
 ROWS_MIN = 64

@@ -14,6 +14,15 @@ from weakref import WeakKeyDictionary
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.vardecimal import (
+    POSITIVE,
+    UNROUNDED,
+    VARDECIMAL,
+    ZERO,
+    pack,
+    scale_of,
+    unpack,
+)
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.dictionary import Dictionary, Lineage
@@ -31,7 +40,6 @@ from crescando.compute.expressions.values import (
     to_column,
 )
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.vardecimal import POSITIVE, UNROUNDED, VARDECIMAL, ZERO, pack, scale_of, unpack
 from crescando.schema import DIGITS_MAX, DataType
 
 PLACES_MAX = 54

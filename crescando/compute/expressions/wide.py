@@ -12,6 +12,7 @@ from functools import partial, reduce
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.limbs import Limbs
@@ -23,7 +24,6 @@ from crescando.compute.expressions.unpacked import PLACES_MAX, Unpacked, unpacke
 from crescando.compute.expressions.values import Value, errors_where, interned, merge_errors
 from crescando.compute.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DIGITS_MAX, DataType
 
 ROUNDINGS = {

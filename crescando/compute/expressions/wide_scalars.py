@@ -9,10 +9,18 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import (
+    PLACES_MAX,
+    UNROUNDED,
+    fitted,
+    pack,
+    rescaled,
+    scale_of,
+    unpack,
+)
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.statement.functions import Cause, Types
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import PLACES_MAX, UNROUNDED, fitted, pack, rescaled, scale_of, unpack
 from crescando.schema import DataType
 
 QUOTIENT_DIGITS = 16

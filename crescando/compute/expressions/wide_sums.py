@@ -10,14 +10,14 @@ from decimal import Decimal
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, rescaled, scale_of, unpack
 from crescando.compute.columns import limbs
 from crescando.compute.columns.scaled import I64, Mask
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.expressions.values import Value, distinct_codes
 from crescando.compute.expressions.wide_scalars import divide
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import UNROUNDED, rescaled, scale_of, unpack
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 

@@ -1,4 +1,4 @@
-"""Converts between vectors of stored arrays and of their elements. `datatypes.arrays` has the format."""
+"""Converts between vectors of stored arrays and of their elements. `catalog.datatypes.arrays` has the format."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX, too_many
+from crescando.catalog.datatypes.arrays import BIAS, BYTES_MAX, TRAILER, out_of_range, too_large
 from crescando.compute.columns.dictionary import unify_equality
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.string_heap import StringArray
@@ -32,8 +34,6 @@ from crescando.compute.functions.equality import canonical_values
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, Mask
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.array_literals import ELEMENTS_MAX, too_many
-from crescando.datatypes.arrays import BIAS, BYTES_MAX, TRAILER, out_of_range, too_large
 from crescando.schema import DataType
 
 _PRESENT, _NULL = 1, 2

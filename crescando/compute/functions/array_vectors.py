@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.expressions.joining import (
     ByteSet,
     constant,
@@ -24,7 +25,6 @@ from crescando.compute.functions.vectors import aligned, constant_of, from_resul
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
-from crescando.datatypes.arrays import array_type
 from crescando.schema import DataType
 
 

@@ -10,6 +10,17 @@ from hashlib import blake2b
 from itertools import accumulate, chain, repeat
 from typing import Any, TypeVar
 
+from crescando.catalog.datatypes import STORED_AS, elements
+from crescando.catalog.datatypes.array_literals import (
+    ELEMENTS_MAX,
+    lower_bound,
+    mapped,
+    starting_at,
+    too_many,
+)
+from crescando.catalog.datatypes.arrays import LAYOUTS
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import array_vectors as vectors
 from crescando.compute.functions.array_packing import element_type
@@ -18,11 +29,6 @@ from crescando.compute.functions.series import number_lengths
 from crescando.compute.functions.signatures import constant_of, screened_arrays
 from crescando.compute.functions.vectors import map_distinct
 from crescando.compute.statement.functions import STRING_LENGTH_MAX, Cause, Types, type_error
-from crescando.datatypes import STORED_AS, elements
-from crescando.datatypes.array_literals import ELEMENTS_MAX, lower_bound, mapped, starting_at, too_many
-from crescando.datatypes.arrays import LAYOUTS
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import UNROUNDED
 from crescando.schema import DataType
 
 OPEN_BOUND = (1 << 31) - 1

@@ -12,14 +12,14 @@ from functools import cache, partial
 
 import numpy as np
 
+from crescando.catalog.datatypes import bytea
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.values import Value, distinct_codes, new_dictionary
 from crescando.compute.functions.formatting import check_length
 from crescando.compute.functions.registry import define
 from crescando.compute.functions.vectors import Computed, constant_of, is_small
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
-from crescando.datatypes import bytea
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 
 _define = partial(define, "binary")

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando.catalog.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.collations import collation_named
 from crescando.compute.expressions import strings
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.json_comparison import document_key
 from crescando.compute.functions.registry import define
 from crescando.compute.functions.vectors import Computed, constant_of
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.array_literals import mapped
-from crescando.datatypes.collations import collation_named
 
 _define = partial(define, "collations", is_read_only=True)
 

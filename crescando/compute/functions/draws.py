@@ -7,9 +7,9 @@ from decimal import Decimal
 from hashlib import blake2b, shake_128
 from typing import Any
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, scale_of
 from crescando.compute.functions.registry import define
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import UNROUNDED, scale_of
 
 
 def _fraction(word: Any) -> Any:

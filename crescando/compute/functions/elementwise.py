@@ -14,6 +14,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes import STORED_AS
+from crescando.catalog.datatypes.array_literals import lower_bound, mapped, starting_at
+from crescando.catalog.datatypes.arrays import BYTES_MAX
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
@@ -27,10 +31,6 @@ from crescando.compute.functions.registry import Function, register, takes
 from crescando.compute.functions.vectors import aligned, constant_of, is_small
 from crescando.compute.statement.functions import CAST, Cause, Types, result_type, type_error
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
-from crescando.datatypes import STORED_AS
-from crescando.datatypes.array_literals import lower_bound, mapped, starting_at
-from crescando.datatypes.arrays import BYTES_MAX
-from crescando.datatypes.registry import DataError
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.datatypes import TYPES
 from crescando.compute.expressions import wide
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.registry import Function, Signature, register
 from crescando.compute.functions.time_vectors import canonical_intervals
 from crescando.compute.functions.vectors import map_distinct
 from crescando.compute.statement.functions import Types
-from crescando.datatypes import TYPES
 from crescando.schema import DataType
 
 _FEW = 64

@@ -14,6 +14,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.elements import from_string
+from crescando.catalog.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.compute.columns.scaled import POWERS
 from crescando.compute.expressions.arithmetic import Checked
 from crescando.compute.expressions.joining import constant, integers, joined, value_of
@@ -24,8 +26,6 @@ from crescando.compute.functions.vectors import Computed, is_small
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import Mask
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.elements import from_string
-from crescando.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.schema import DataType
 
 _PRINTED_BYTES = 24

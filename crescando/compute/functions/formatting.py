@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import AnyStr
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.unicode_escapes import decoded
 from crescando.compute.expressions import case, string_parts
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.registry import define
 from crescando.compute.functions.vectors import aligned, constant_of, is_small
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.unicode_escapes import decoded
 
 _define = partial(define, "formatting")
 

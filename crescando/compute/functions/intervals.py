@@ -10,20 +10,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.joining import run_sums
-from crescando.compute.expressions.values import Value, both_valid
-from crescando.compute.functions import time_vectors as vectors
-from crescando.compute.functions.array_packing import unpacked_arrays
-from crescando.compute.functions.registry import define
-from crescando.compute.functions.vectors import Computed, aligned
-from crescando.compute.statement.functions import Cause
-from crescando.datatypes.intervals import length
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.interval_strings import parse_interval, read_interval
-from crescando.datatypes.temporal.to_char import interval_to_char
-from crescando.datatypes.temporal.units import (
+from crescando.catalog.datatypes.intervals import length
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal.interval_strings import parse_interval, read_interval
+from crescando.catalog.datatypes.temporal.to_char import interval_to_char
+from crescando.catalog.datatypes.temporal.units import (
     DAY,
     HOUR,
     MINUTE,
@@ -34,6 +26,14 @@ from crescando.datatypes.temporal.units import (
     out_of_range,
     rounded,
 )
+from crescando.compute.columns.sort_keys import I64
+from crescando.compute.expressions.joining import run_sums
+from crescando.compute.expressions.values import Value, both_valid
+from crescando.compute.functions import time_vectors as vectors
+from crescando.compute.functions.array_packing import unpacked_arrays
+from crescando.compute.functions.registry import define
+from crescando.compute.functions.vectors import Computed, aligned
+from crescando.compute.statement.functions import Cause
 
 _define = partial(define, "times")
 _DAY_S = DAY // SECOND

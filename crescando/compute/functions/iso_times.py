@@ -10,15 +10,15 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
+from crescando.catalog.datatypes.temporal.zones import zone_of
 from crescando.compute.expressions.local_times import offsets
 from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import time_vectors
 from crescando.compute.functions.vectors import constant_of, is_small
 from crescando.compute.kernels.base import I64, Mask
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
-from crescando.datatypes.temporal.zones import zone_of
 from crescando.schema import DataType
 
 _DATE_END, _TIME_END = 10, 19

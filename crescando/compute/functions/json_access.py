@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from crescando.catalog.datatypes import json, uuids
 from crescando.compute.expressions.joining import strings_of
 from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.values import Value
@@ -20,7 +21,6 @@ from crescando.compute.functions.json_vectors import (
 )
 from crescando.compute.functions.json_vectors import index_of as index_of
 from crescando.compute.functions.registry import define
-from crescando.datatypes import json, uuids
 
 Path = Sequence[str | None]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions import json_building as vectors
 from crescando.compute.functions.registry import define
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 
 Strings = Sequence[str | None]
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.catalog.datatypes import json
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.joining import (
@@ -31,7 +32,6 @@ from crescando.compute.functions.array_packing import unpacked_arrays
 from crescando.compute.functions.json_outlines import are_valid
 from crescando.compute.functions.vectors import aligned, constant_of, is_small
 from crescando.compute.kernels.base import I64, Mask
-from crescando.datatypes import json
 from crescando.schema import DataType
 
 _ESCAPES = Escapes({code: json.quoted(chr(code))[1:-1].encode() for code in (*range(32), *b'"\\')})

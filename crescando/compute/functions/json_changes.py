@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions.json_access import Path, index_of
 from crescando.compute.functions.registry import define
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 
 GAP_MAX = 1_000
 """The most nulls by which an assignment to a subscript extends an array."""

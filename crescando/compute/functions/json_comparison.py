@@ -8,11 +8,11 @@ from functools import lru_cache
 from itertools import count
 from typing import Any
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions.json_signatures import containing
 from crescando.compute.functions.json_vectors import has_key
 from crescando.compute.functions.registry import define
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 
 COMPARISONS_MAX = 1_000_000
 """The steps of a containment test beyond one per character. Arrays of containers take quadratic time."""

@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.joining import ByteSet, constant, part_of, strings_of
 from crescando.compute.expressions.slices import Incomplete, Slices
 from crescando.compute.expressions.values import Value
@@ -20,8 +22,6 @@ from crescando.compute.functions.json_building import converted, enclosed
 from crescando.compute.functions.registry import VARIADIC_MAX, define
 from crescando.compute.functions.vectors import aligned, constant_of, is_small
 from crescando.compute.kernels.base import Mask
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 
 MEMBERS_MAX = VARIADIC_MAX - 2
 

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import cache
 from crescando.compute.functions.registry import FUNCTIONS
 from crescando.compute.functions.signatures import UNDECIDED, constant_of, screened, signature_of
 from crescando.compute.functions.vectors import map_distinct
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 
 _NODES_MAX = 256

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions.registry import define
-from crescando.datatypes import json
-from crescando.datatypes.registry import DataError
 
 
 def _unique_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

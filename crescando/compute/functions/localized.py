@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from crescando.catalog.datatypes.formats import formats_of
 from crescando.compute.functions import number_formats, timestamps  # noqa: F401 - they define the originals
 from crescando.compute.functions.registry import FUNCTIONS, Function, Signature, register
-from crescando.datatypes.formats import formats_of
 from crescando.schema import DataType
 
 OF_NUMBERS = ("to_number", *(f"{kind}_to_char" for kind in ("numeric", "int4", "int8", "float4", "float8")))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from crescando.catalog.datatypes.networks import Address
 from crescando.compute.functions.registry import define
 from crescando.compute.functions.stored import checked
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.networks import Address
 
 _fallible = partial(define, "networks")
 _total = partial(define, "networks", can_fail=False)

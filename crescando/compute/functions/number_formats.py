@@ -8,11 +8,11 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import NamedTuple
 
+from crescando.catalog.datatypes import vardecimal
+from crescando.catalog.datatypes.formats import PLAIN, Formats
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, rescaled
 from crescando.compute.functions.registry import define
-from crescando.datatypes import vardecimal
-from crescando.datatypes.formats import PLAIN, Formats
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import UNROUNDED, rescaled
 
 PATTERN_LENGTH_MAX = 1_000
 

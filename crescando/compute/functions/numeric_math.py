@@ -14,13 +14,13 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.arrays import LAYOUTS
+from crescando.catalog.datatypes.vardecimal import PLACES_MAX, UNROUNDED, rescaled, scale_of
 from crescando.compute.expressions.arithmetic import Checked
 from crescando.compute.expressions.values import Value, errors_where, merge_errors
 from crescando.compute.functions.array_packing import element_type
 from crescando.compute.functions.registry import define
 from crescando.compute.statement.functions import TEMPORAL, Cause
-from crescando.datatypes.arrays import LAYOUTS
-from crescando.datatypes.vardecimal import PLACES_MAX, UNROUNDED, rescaled, scale_of
 
 _SIGNIFICANT, _GUARD_DIGITS = 16, 12
 _LOG10_E = 0.434294481903252

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute import guard
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.patterns import STRING_BYTES_MAX, Automata, LikeAutomata
@@ -15,7 +16,6 @@ from crescando.compute.functions.registry import FUNCTIONS
 from crescando.compute.functions.vectors import on_columns
 from crescando.compute.kernels.base import I64
 from crescando.compute.regex.columns import RegexAutomata
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 
 OPERATORS = ("like", "ilike", "regexp_like", "collated_regexp_like")

@@ -12,6 +12,9 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes import json
+from crescando.catalog.datatypes.array_literals import split_array
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.joining import constant, rows_of
 from crescando.compute.expressions.slices import Incomplete, Slices
 from crescando.compute.expressions.values import Value
@@ -20,9 +23,6 @@ from crescando.compute.functions.json_builders import as_json
 from crescando.compute.functions.records import fields_of
 from crescando.compute.functions.registry import define
 from crescando.compute.functions.vectors import aligned, constant_of, is_small, map_distinct
-from crescando.datatypes import json
-from crescando.datatypes.array_literals import split_array
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 
 Shape = Any

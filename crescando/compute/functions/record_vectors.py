@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.catalog.datatypes import STORED_AS
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.joining import (
     ByteSet,
@@ -23,7 +24,6 @@ from crescando.compute.expressions.values import Value
 from crescando.compute.functions.array_packing import Elements, unpacked_arrays
 from crescando.compute.functions.array_vectors import arrays_of
 from crescando.compute.functions.vectors import aligned, is_small
-from crescando.datatypes import STORED_AS
 from crescando.schema import DataType
 
 _NEEDS_QUOTES, _DOUBLED = ByteSet(b'",\\() \t\n\r\v\f'), ByteSet(b'"\\')

@@ -9,11 +9,11 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
+from crescando.catalog.datatypes import bytea, vardecimal
+from crescando.catalog.datatypes.registry import DataError
 from crescando.common.dates import dt
 from crescando.compute.functions import record_vectors
 from crescando.compute.functions.registry import define
-from crescando.datatypes import bytea, vardecimal
-from crescando.datatypes.registry import DataError
 
 NUMBER, STRING, PADDED, INSTANT, BYTES = "n", "s", "c", "z", "b"
 """The ways in which a field is compared."""

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.array_literals import join_array
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.values import Value, distinct_codes
 from crescando.compute.functions.registry import (
     FUNCTIONS,
@@ -25,8 +27,6 @@ from crescando.compute.functions.registry import (
 from crescando.compute.functions.vectors import Computed, constant_of, from_results
 from crescando.compute.regex import columns
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
-from crescando.datatypes.array_literals import join_array
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 
 if TYPE_CHECKING:

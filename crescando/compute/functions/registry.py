@@ -10,6 +10,8 @@ from inspect import isfunction
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from crescando.catalog.datatypes import STORED_AS
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
 from crescando.compute.functions.stored import exact_number
 from crescando.compute.statement.function_tables import FunctionTable, is_registered
 from crescando.compute.statement.functions import (
@@ -20,8 +22,6 @@ from crescando.compute.statement.functions import (
     Types,
     type_error,
 )
-from crescando.datatypes import STORED_AS
-from crescando.datatypes.array_literals import ELEMENTS_MAX
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 

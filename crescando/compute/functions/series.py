@@ -5,6 +5,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
+from crescando.catalog.datatypes.arrays import array_type
+from crescando.catalog.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.intervals import are_moderate, spans
 from crescando.compute.expressions.unpacked import unpacked
@@ -12,9 +15,6 @@ from crescando.compute.expressions.values import Value
 from crescando.compute.functions.array_packing import packed
 from crescando.compute.functions.time_vectors import shifted
 from crescando.compute.guard import claim
-from crescando.datatypes.array_literals import ELEMENTS_MAX
-from crescando.datatypes.arrays import array_type
-from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.schema import DataType
 
 _Floats = NDArray[np.float64]

@@ -6,9 +6,9 @@ import math
 from fractions import Fraction
 from typing import Any
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN
 from crescando.compute.expressions.datetimes import DAY_US
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN
 from crescando.schema import DataType
 
 BITS = {DataType.INT8: 8, DataType.INT16: 16, DataType.INT32: 32, DataType.INT64: 64}

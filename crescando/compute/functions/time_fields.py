@@ -5,12 +5,12 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
+from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal.units import DAY, MICROS, MONTH_DAYS, SECOND, divided
+from crescando.catalog.datatypes.temporal.zones import zone_of
+from crescando.catalog.datatypes.vardecimal import UNROUNDED
 from crescando.compute.expressions.wide_scalars import divide
 from crescando.compute.functions.registry import define
-from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.units import DAY, MICROS, MONTH_DAYS, SECOND, divided
-from crescando.datatypes.temporal.zones import zone_of
-from crescando.datatypes.vardecimal import UNROUNDED
 
 SCALES = {"epoch": 6, "second": 6, "millisecond": 3}
 

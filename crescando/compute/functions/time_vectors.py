@@ -11,6 +11,20 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal.patterns import ZONES, parts_of
+from crescando.catalog.datatypes.temporal.to_char import resolution, timestamp_to_char
+from crescando.catalog.datatypes.temporal.units import (
+    DAY,
+    HOUR,
+    MICROS,
+    MINUTE,
+    POSTGRES_EPOCH,
+    SECOND,
+    unit_named,
+)
+from crescando.catalog.datatypes.temporal.zones import UTC, Zone, zone_of
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions import datetimes, time_strings
 from crescando.compute.expressions.arithmetic import Checked
@@ -24,12 +38,6 @@ from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.values import Value, distinct_codes, errors_where, merge_errors
 from crescando.compute.functions.vectors import Computed, map_distinct
 from crescando.compute.statement.functions import TRUNC_UNITS, Cause
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal.patterns import ZONES, parts_of
-from crescando.datatypes.temporal.to_char import resolution, timestamp_to_char
-from crescando.datatypes.temporal.units import DAY, HOUR, MICROS, MINUTE, POSTGRES_EPOCH, SECOND, unit_named
-from crescando.datatypes.temporal.zones import UTC, Zone, zone_of
 from crescando.schema import DataType
 
 _TIMESTAMP = DataType.TIMESTAMP

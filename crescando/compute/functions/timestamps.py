@@ -5,20 +5,16 @@ from __future__ import annotations
 import math
 from functools import partial
 
-from crescando.compute.functions import iso_times, series
-from crescando.compute.functions import time_vectors as vectors
-from crescando.compute.functions.intervals import make_time
-from crescando.compute.functions.registry import SeriesSize, define
-from crescando.datatypes import intervals
-from crescando.datatypes.array_literals import ELEMENTS_MAX
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.formats import PLAIN, Formats
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.datetime_strings import format_instant, parse_datetime
-from crescando.datatypes.temporal.from_char import from_char
-from crescando.datatypes.temporal.to_char import timestamp_to_char
-from crescando.datatypes.temporal.units import (
+from crescando.catalog.datatypes import intervals
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.formats import PLAIN, Formats
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal.datetime_strings import format_instant, parse_datetime
+from crescando.catalog.datatypes.temporal.from_char import from_char
+from crescando.catalog.datatypes.temporal.to_char import timestamp_to_char
+from crescando.catalog.datatypes.temporal.units import (
     DAY,
     MICROS,
     MONTH_DAYS,
@@ -31,7 +27,11 @@ from crescando.datatypes.temporal.units import (
     out_of_range,
     rounded_timestamp,
 )
-from crescando.datatypes.temporal.zones import offset_string, zone_of
+from crescando.catalog.datatypes.temporal.zones import offset_string, zone_of
+from crescando.compute.functions import iso_times, series
+from crescando.compute.functions import time_vectors as vectors
+from crescando.compute.functions.intervals import make_time
+from crescando.compute.functions.registry import SeriesSize, define
 from crescando.schema import DataType
 
 _define = partial(define, "times")

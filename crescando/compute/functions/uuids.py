@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from functools import partial
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX
 from crescando.compute.functions.registry import define
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.datetimes import TIMESTAMP_MAX
 
 _define = partial(define, "uuids")
 

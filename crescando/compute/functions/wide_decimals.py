@@ -8,17 +8,7 @@ from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decim
 from functools import partial, reduce
 from typing import Any
 
-from crescando.compute.expressions.wide_scalars import (
-    KEY_MAX,
-    KEY_SCALE,
-    PART_BIAS,
-    decimal_of,
-    divide,
-    quotient_scale,
-)
-from crescando.compute.functions.registry import Function, define, register, takes
-from crescando.compute.statement.functions import Cause, Types, type_error, widened_type
-from crescando.datatypes.vardecimal import (
+from crescando.catalog.datatypes.vardecimal import (
     PLACES_MAX,
     UNROUNDED,
     VARDECIMAL,
@@ -29,6 +19,16 @@ from crescando.datatypes.vardecimal import (
     scale_of,
     unpack,
 )
+from crescando.compute.expressions.wide_scalars import (
+    KEY_MAX,
+    KEY_SCALE,
+    PART_BIAS,
+    decimal_of,
+    divide,
+    quotient_scale,
+)
+from crescando.compute.functions.registry import Function, define, register, takes
+from crescando.compute.statement.functions import Cause, Types, type_error, widened_type
 from crescando.schema import DIGITS_MAX, DataType
 
 _FAMILY, _INT = "wide decimals", DataType.INT64

@@ -60,7 +60,7 @@ _BINARY_EPOCH_DAY = 10_957
 _VALUE_BYTES = 48
 """Suffices for the length and either format of a value, apart from the characters of a string and scales."""
 _GROUP_DIGITS, _POSITIVE = 18, 0xC000
-"""As in `datatypes.vardecimal`."""
+"""As in `catalog.datatypes.vardecimal`."""
 _SCRATCH_BYTES = 4 * SCALE_MAX
 _POWERS = np.array([10**n for n in range(19)], np.int64)
 

@@ -17,7 +17,7 @@ from crescando.compute.kernels.jit import OPTIONS, compiled, inlined, readable
 _DIGITS, _BASE = 9, 10**9
 _POWERS = np.array([10**n for n in range(19)])
 
-# The stored form; see `datatypes.vardecimal`.
+# The stored form; see `catalog.datatypes.vardecimal`.
 _ZERO, _POSITIVE, _GROUP_DIGITS, _SHORT_BYTES = 0x8000, 0xC000, 18, 12
 
 _MINUS, _POINT, _DIGIT_0 = b"-.0"

@@ -8,10 +8,10 @@ from itertools import pairwise
 
 import numpy as np
 
+from crescando.catalog.datatypes.collations import Characters, collation_named
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.kernels.base import Mask
 from crescando.compute.regex.classes import LAST, NAMED, Ranges, in_any_case, union
-from crescando.datatypes.collations import Characters, collation_named
-from crescando.datatypes.registry import DataError
 
 _CASED_END = 0x20000
 """Unicode reserves the later planes for ideographs, tags and private use, which have no case."""

@@ -22,6 +22,7 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Any, NamedTuple
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute import guard
 from crescando.compute.expressions.work import CALLS_PER_CHECK, WORK
 from crescando.compute.regex import syntax
@@ -29,7 +30,6 @@ from crescando.compute.regex.alphabets import OWN, alphabet_of
 from crescando.compute.regex.chains import Approximation
 from crescando.compute.regex.classes import NAMED, NEWLINE, Ranges, contains, union, without
 from crescando.compute.regex.syntax import Characters, Constraint, Group, Lookaround, Node, Repeat
-from crescando.datatypes.registry import DataError
 
 WORK_MAX = 1 << 27
 """The limit on the bytes of a string times the size of a pattern, which bounds one search."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.regex import syntax
-from crescando.datatypes.registry import DataError
 
 _REWRITTEN = {"%": ".*", "_": ".", "(": "(?:", "\\": "\\\\", ".": r"\.", "^": r"\^", "$": r"\$"}
 

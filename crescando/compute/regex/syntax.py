@@ -6,10 +6,10 @@ import re
 from dataclasses import dataclass
 from itertools import chain
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.regex.alphabets import OWN, Alphabet
 from crescando.compute.regex.classes import ANY, NAMED, NEWLINE, Ranges, complement, union
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.registry import DataError
 
 SIZE_MAX = 10_000
 """The most characters of a pattern, and the most ranges after its bounded repetitions are written out."""

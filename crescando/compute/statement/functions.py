@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.statement.function_tables import FunctionTable
 from crescando.compute.statement.plugin_failures import PLUGIN_CODES as PLUGIN_CODES
 from crescando.compute.statement.plugin_failures import message_of
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PluginError, PostgresError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 

@@ -20,8 +20,8 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes import vardecimal
 from crescando.compute.statement.shape import Column, Scalar
-from crescando.datatypes import vardecimal
 from crescando.errors import PluginError
 from crescando.registry import Plugin
 from crescando.schema import CustomPartition, DataType, TableSchema

@@ -25,6 +25,8 @@ from typing import Any, TypeGuard
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.precisions import ROUNDING
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.catalog.sources import require_current
 from crescando.common.dates import dt
 from crescando.compute.columns.scaled import UNITS_MAX
@@ -38,8 +40,6 @@ from crescando.compute.statement.functions import (
     result_type,
 )
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.datatypes.precisions import ROUNDING
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.expressions.binder import wide
 from crescando.expressions.binder.bounds import folded, is_constant

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute.expressions.python_values import python_value
 from crescando.compute.scalar.terms import prepare_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.expressions.binder.bounds import formula_of, is_constant
 from crescando.expressions.parameters import Rebind
 from crescando.schema import DIGITS_MAX, DataType

@@ -18,9 +18,9 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes import TYPES
+from crescando.catalog.datatypes.datetimes import days, microseconds
 from crescando.common.dates import dt
-from crescando.datatypes import TYPES
-from crescando.datatypes.datetimes import days, microseconds
 from crescando.expressions.binder.spelled import only_spelling
 from crescando.expressions.draws import new_seed
 from crescando.expressions.exact import compared

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import time, timedelta
 from typing import Any
 
+from crescando.catalog.datatypes import BY_CLASS
+from crescando.catalog.datatypes.intervals import Interval
+from crescando.catalog.datatypes.temporal.units import DAY, divided
 from crescando.compute.statement.functions import TEMPORAL, result_type
 from crescando.compute.statement.shape import Apply, Term
-from crescando.datatypes import BY_CLASS
-from crescando.datatypes.intervals import Interval
-from crescando.datatypes.temporal.units import DAY, divided
 from crescando.errors import TypeMismatchError
 from crescando.expressions.interval import UNITS, steps_of
 from crescando.schema import DataType

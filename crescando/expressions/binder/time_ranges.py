@@ -13,12 +13,12 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal.fields import truncated
+from crescando.catalog.datatypes.temporal.units import DAY, MICROS, MONTHS, civil, day_number
+from crescando.catalog.datatypes.temporal.zones import Zone, zone_of
 from crescando.compute.statement.functions import TEMPORAL, TRUNC_UNITS
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal.fields import truncated
-from crescando.datatypes.temporal.units import DAY, MICROS, MONTHS, civil, day_number
-from crescando.datatypes.temporal.zones import Zone, zone_of
 from crescando.expressions.binder.bounds import computed_slot, formula_of, is_constant
 from crescando.expressions.binder.epochs import epoch_conversion
 from crescando.expressions.parameters import Rebind, Slot, literal_type

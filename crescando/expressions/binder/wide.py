@@ -10,11 +10,11 @@ import math
 from collections.abc import Sequence
 from decimal import Decimal
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted, parse, rescaled, unpack
 from crescando.compute.expressions.wide_scalars import KEY_MAX, KEY_SCALE, decimal_of
 from crescando.compute.statement.functions import result_type, whole_digits
 from crescando.compute.statement.shape import Apply, Parameter, Term
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, fitted, parse, rescaled, unpack
 from crescando.expressions.parameters import Rebind, Slot
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Constant, Numeral, as_written

@@ -12,11 +12,11 @@ import re
 from decimal import Decimal
 from typing import Any
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX
 from crescando.common.dates import dt
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.statement.functions import TEMPORAL
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.registry import PRECISION_MAX
 from crescando.errors import StatementError
 from crescando.expressions.values.columns import check_nullable, column_from_array, column_from_list
 from crescando.schema import ColumnDef, DataType

@@ -21,13 +21,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute import kernels
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.kernels.grouping import factorize_codes
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import input_of, is_json

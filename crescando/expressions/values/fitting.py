@@ -10,14 +10,14 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes import uuids
+from crescando.catalog.datatypes.precisions import ROUNDING
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.values import Value, from_column, to_column
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.functions.vectors import on_columns
 from crescando.compute.statement.row_errors import too_long
 from crescando.compute.statement.shape import Column
-from crescando.datatypes import uuids
-from crescando.datatypes.precisions import ROUNDING
 from crescando.errors import TypeMismatchError, ValueTooLongError
 from crescando.expressions.values.columns import I64, Mask, column_from_list, string_column
 from crescando.expressions.values.spellings import canonical_column

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.expressions.values import from_column, to_column
 from crescando.compute.statement.shape import Apply, Column, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DataType
 from crescando.sql.constant import Constant, to_stored
 

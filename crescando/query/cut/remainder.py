@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
 from crescando.common.clock import perf_counter
 from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.expressions.values import empty, to_column
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
 from crescando.query.cut.unions import appended

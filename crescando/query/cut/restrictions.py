@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.expressions.python_values import python_value, python_values
 from crescando.compute.expressions.values import from_column, to_column
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.arrays import array_type
 from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, InList, Literal, Placeholder, call, connect
 from crescando.expressions.parameters import StoredList, type_constant

@@ -9,9 +9,9 @@ from weakref import WeakKeyDictionary, ref
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.temporal.datetime_strings import date_order
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.common.threads import Mutex
-from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.errors import PostgresError
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.dialects import POSTGRES

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crescando.datatypes.registry import DataError
+from crescando.catalog.datatypes.registry import DataError
 from crescando.errors import (
     NotSupportedError,
     PostgresError,

@@ -9,11 +9,11 @@ from typing import Any, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes import BY_CLASS
+from crescando.catalog.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
+from crescando.catalog.datatypes.documents import Document
+from crescando.catalog.datatypes.elements import to_string
 from crescando.common.dates import dt
-from crescando.datatypes import BY_CLASS
-from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, starting_at
-from crescando.datatypes.documents import Document
-from crescando.datatypes.elements import to_string
 from crescando.errors import PostgresError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.statement.functions import aggregate_type, common_type
-from crescando.datatypes.arrays import array_type
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.expression import Call, Expr, Literal, Placeholder, references, with_children
 from crescando.expressions.interval import parts_of

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.arrays import array_type
 from crescando.errors import ReadFailedError, RowsRejectedError
 from crescando.expressions.expression import Call, Expr, Literal, call
 from crescando.query.logical import plan

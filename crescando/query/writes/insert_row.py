@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.inserts import RowPlan, row_plan
 from crescando.common.dates import dt
@@ -21,7 +22,6 @@ from crescando.compute.expressions.python_values import python_value
 from crescando.compute.scalar.terms import prepare_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.shape import Row, Shape
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN, microseconds
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.fast_bind import PHYSICAL_TYPES, FastFill, decimal_units, fast_fill

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import NamedTuple
 
-from crescando.datatypes.temporal.units import DAY
-from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import StatementError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.display import as_sql

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from crescando.catalog.constraints import quoted
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.temporal.units import DAY
-from crescando.datatypes.vardecimal import VARDECIMAL
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.expressions.parser import LENGTH_MAX
 from crescando.schema import DataType, TableSchema
 from crescando.spark.predicates.catalyst import Node, UnsupportedError, is_written_cast

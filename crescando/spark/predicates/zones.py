@@ -9,8 +9,8 @@ import time
 from functools import cache
 from typing import Any, NamedTuple
 
-from crescando.datatypes.temporal.units import SECOND
-from crescando.datatypes.temporal.zones import Period, definition_of
+from crescando.catalog.datatypes.temporal.units import SECOND
+from crescando.catalog.datatypes.temporal.zones import Period, definition_of
 
 SETTING = "spark.sql.session.timeZone"
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from crescando.catalog.constraints import quoted
-from crescando.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.registry import PRECISION_MAX
 from crescando.schema import ColumnDef, DataType
 from crescando.spark.selection import Aggregate, Fragment, SortKey
 from crescando.spark.types import fits

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import TypeVar
 
-from crescando.datatypes.array_literals import split_array
+from crescando.catalog.datatypes.array_literals import split_array
 from crescando.sql.postgres.bound_values import LiteralSlot, Render
 from crescando.sql.tree import Node
 

@@ -12,12 +12,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes import DataType
+from crescando.catalog.datatypes.array_literals import lower_bound, mapped, multidimensional, split_array
 from crescando.compute.expressions.strings import format_value
 from crescando.compute.functions.elementwise import COMMENT
 from crescando.compute.functions.registry import NAMES, VARIADIC_MAX
 from crescando.compute.statement.functions import OPERATORS
-from crescando.datatypes import DataType
-from crescando.datatypes.array_literals import lower_bound, mapped, multidimensional, split_array
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS
 from crescando.sql.constant import Numeral, normalise, to_stored

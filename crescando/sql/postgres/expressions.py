@@ -8,8 +8,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.collations import ASCII
 from crescando.catalog.sources import mirror_entries
-from crescando.datatypes.collations import ASCII
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.catalog.datatypes.temporal.datetime_strings import format_instant
+from crescando.catalog.datatypes.temporal.zones import offset_string
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.local_times import offsets
-from crescando.datatypes.temporal.datetime_strings import format_instant
-from crescando.datatypes.temporal.zones import offset_string
 from crescando.sql.postgres import zones
 
 

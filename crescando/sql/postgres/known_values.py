@@ -8,8 +8,8 @@ from decimal import Decimal
 from enum import Enum
 from typing import Any, NamedTuple
 
+from crescando.catalog.datatypes.array_literals import split_array
 from crescando.compute.functions.registry import NAMES
-from crescando.datatypes.array_literals import split_array
 from crescando.errors import PostgresError
 from crescando.schema import DataType
 from crescando.sql.constant import Numeral

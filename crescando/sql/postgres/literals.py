@@ -8,7 +8,7 @@ from datetime import UTC
 from decimal import Decimal
 from typing import Any
 
-from crescando.datatypes import vardecimal
+from crescando.catalog.datatypes import vardecimal
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import INT64_MAX, Numeral

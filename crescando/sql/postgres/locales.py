@@ -10,13 +10,13 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.formats import PLAIN, Formats, formats_of
 from crescando.catalog.source_functions import BUILT_IN_SCHEMA
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.compute.functions.formatting import KEYWORDS
 from crescando.compute.functions.localized import OF_NUMBERS, OF_TIMES
-from crescando.datatypes.formats import PLAIN, Formats, formats_of
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from crescando.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.array_literals import mapped
 from crescando.errors import PostgresError
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import BOOL, BYTEA, TEXT, Type

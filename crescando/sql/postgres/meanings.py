@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.collations import LOOSE, UNICODE, Collation, collation_named
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, unmarked
 from crescando.compute.functions.regexes import SEARCHES
-from crescando.datatypes.collations import LOOSE, UNICODE, Collation, collation_named
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.postgres.bound_values import Meaning, Strength, Value

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from crescando.catalog import user_types
-from crescando.datatypes import POSTGRES
-from crescando.datatypes.registry import PostgresType
+from crescando.catalog.datatypes import POSTGRES
+from crescando.catalog.datatypes.registry import PostgresType
 
 BOOL, BYTEA, CHAR, NAME, INT8, INT2, INT2VECTOR, INT4, REGPROC, TEXT, OID = range(16, 27)
 XID, OIDVECTOR, JSON, PG_NODE_TREE = 28, 30, 114, 194

@@ -12,10 +12,10 @@ from datetime import UTC, timedelta
 from decimal import Decimal
 from functools import partial
 
+from crescando.catalog.datatypes import uuids
+from crescando.catalog.datatypes.datetimes import EPOCH, microseconds
+from crescando.catalog.datatypes.temporal.datetime_strings import ISO
 from crescando.common.dates import dt
-from crescando.datatypes import uuids
-from crescando.datatypes.datetimes import EPOCH, microseconds
-from crescando.datatypes.temporal.datetime_strings import ISO
 from crescando.sql.clock import CLOCK
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals, oids, zones

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.array_literals import join_array
 from crescando.compute.functions import FUNCTIONS
-from crescando.datatypes.array_literals import join_array
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, as_written, long_lists, meanings, operators, rows
 from crescando.sql.postgres.array_items import liftable_items

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crescando.catalog.datatypes import STORED_AS
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.strings import StringType
 from crescando.catalog.names import SCHEMA
-from crescando.datatypes import STORED_AS
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.strings import StringType
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import with_normal_form

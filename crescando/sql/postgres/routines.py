@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.system import Functions
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
 from typing import Any
 
-from crescando.datatypes.temporal.units import DAY
+from crescando.catalog.datatypes.temporal.units import DAY
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.postgres.bound_values import is_draw, is_same

@@ -8,12 +8,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.collations import doubt_about
 from crescando.catalog.names import SCHEMA_ENTRY, SOURCE_CAVEATS
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.source_refusals import refusal
 from crescando.catalog.sources import READERS_ZONE, gap_warnings
 from crescando.compute.functions import plugins
-from crescando.datatypes.collations import doubt_about
 from crescando.errors import PostgresError
 from crescando.schema import DataType, TableSchema, sources_of
 from crescando.sql.bound import Bound, Source

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Any, NamedTuple, TypeVar
 
-from crescando.datatypes.array_literals import join_array, mapped
+from crescando.catalog.datatypes.array_literals import join_array, mapped
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres.inputs import parser

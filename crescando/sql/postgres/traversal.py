@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.collations import UNICODE
 from crescando.compute.functions import records
-from crescando.datatypes.collations import UNICODE
 from crescando.errors import PostgresError
 from crescando.sql.postgres import arrays, meanings, operators, rows
 from crescando.sql.postgres.bound_values import Meaning, Strength

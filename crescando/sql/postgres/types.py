@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from crescando.catalog.datatypes import POSTGRES, STORED_AS, TYPES
+from crescando.catalog.datatypes.arrays import array_type
+from crescando.catalog.datatypes.registry import PRECISION_MAX, PostgresType
 from crescando.catalog.user_types import EnumType
-from crescando.datatypes import POSTGRES, STORED_AS, TYPES
-from crescando.datatypes.arrays import array_type
-from crescando.datatypes.registry import PRECISION_MAX, PostgresType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField

@@ -9,8 +9,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX
 from crescando.compute.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
-from crescando.datatypes.registry import PRECISION_MAX
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import literals, meanings, rules

@@ -1,7 +1,7 @@
 """Resolves the names of time zones with the package tzdata.
 
 A *setting* is the canonical value of ``TimeZone``, or an empty string for UTC. Only clients resolve names;
-storage nodes receive definitions (see `datatypes.temporal.zones`).
+storage nodes receive definitions (see `catalog.datatypes.temporal.zones`).
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from importlib.resources import files
 from time import time_ns
 from typing import Any
 
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal.interval_strings import format_interval, parse_interval
-from crescando.datatypes.temporal.units import HOUR, SECOND, divided
-from crescando.datatypes.temporal.zones import (
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal.interval_strings import format_interval, parse_interval
+from crescando.catalog.datatypes.temporal.units import HOUR, SECOND, divided
+from crescando.catalog.datatypes.temporal.zones import (
     ABBREVIATIONS,
     Period,
     Zone,

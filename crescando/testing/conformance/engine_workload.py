@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes import TYPES
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.values import to_column
 from crescando.compute.statement.load_steps import LoadStep, LoadWork
@@ -27,7 +28,6 @@ from crescando.compute.statement.shape import (
     Shape,
     Sort,
 )
-from crescando.datatypes import TYPES
 from crescando.engine.validate import with_name_check
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import normalise, to_stored

@@ -12,11 +12,11 @@ from crescando_postgres.errors import PgError
 from crescando_postgres.types import ResultField, data_rows, data_rows_of, oids
 
 from crescando import Answer, DataType
+from crescando.catalog.datatypes import vardecimal
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.kernels.data_rows import ZONE_START, ZONE_STOP
 from crescando.compute.statement.shape import Column, column_of
-from crescando.datatypes import vardecimal
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.data_rows import compiled_rows
 from tests.engine.compiled import using

@@ -10,7 +10,7 @@ from postgres_everyday import agree, outcome
 from test_postgres_dialect import ours, referee  # noqa: F401
 
 import crescando
-from crescando.datatypes.temporal.interval_strings import lacks_space
+from crescando.catalog.datatypes.temporal.interval_strings import lacks_space
 from tests.scale import scaled
 from tests.stored_sql import stored_sql
 

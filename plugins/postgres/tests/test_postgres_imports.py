@@ -23,7 +23,7 @@ SERVICES = (
 )
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
-FRONT_END = ("crescando.sql.", "crescando.datatypes.", "crescando.compute.functions.")
+FRONT_END = ("crescando.sql.", "crescando.catalog.datatypes.", "crescando.compute.functions.")
 
 
 def is_public(name):

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from tests.datatypes.spellings import KEY, SETUP, VALUES
+from tests.catalog.datatypes.spellings import KEY, SETUP, VALUES
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ from crescando_postgres.types.rows import data_rows_of
 from test_postgres_follow_meaning import LOCALES, differences, follow  # noqa: F401
 
 import crescando
+from crescando.catalog.datatypes import json
 from crescando.compute.functions import cache, collations, json_outlines
-from crescando.datatypes import json
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from tests.engine.compiled import using

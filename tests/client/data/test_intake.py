@@ -9,10 +9,10 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.client.data.intake import convert_rows
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.expressions.values import from_column, sort_keys
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.expressions.values.columns import concatenate, take
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -6,13 +6,13 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes import intervals, vardecimal
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX, lower_bound, starting_at
+from crescando.catalog.datatypes.arrays import LAYOUTS
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.values import Value, to_column
 from crescando.compute.functions.array_packing import packed, unpacked_arrays
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes import intervals, vardecimal
-from crescando.datatypes.array_literals import ELEMENTS_MAX, lower_bound, starting_at
-from crescando.datatypes.arrays import LAYOUTS
 from crescando.schema import DataType
 
 NUMBERS = "0", "0.00", "1", "1.0", "-2.50", "1e30", "256", "NaN"

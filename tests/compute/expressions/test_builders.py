@@ -7,10 +7,10 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes import STORED_AS, json
+from crescando.catalog.datatypes.array_literals import starting_at
+from crescando.catalog.datatypes.intervals import Interval
 from crescando.compute.functions import FUNCTIONS
-from crescando.datatypes import STORED_AS, json
-from crescando.datatypes.array_literals import starting_at
-from crescando.datatypes.intervals import Interval
 from crescando.schema import DataType
 from crescando.sql.postgres.zones import definition
 from tests.compute.expressions.test_vectorised import FLOAT, STRING, check, damaged, document

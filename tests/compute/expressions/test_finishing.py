@@ -6,12 +6,12 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack
 from crescando.compute.expressions import aggregate
 from crescando.compute.expressions.aggregate import Accumulator, finish, merge_states
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.expressions.values import from_column
 from crescando.compute.statement.shape import column_of
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from tests.engine.compiled import using

@@ -9,6 +9,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 import crescando
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.clauses import sort_and_slice
 from crescando.compute.expressions import wide
@@ -17,7 +18,6 @@ from crescando.compute.expressions.work import WORK
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause, result_type
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import CrescandoError
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType

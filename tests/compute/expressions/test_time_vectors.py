@@ -5,14 +5,14 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.catalog.datatypes.temporal.to_char import timestamp_to_char
 from crescando.compute.expressions import time_strings
 from crescando.compute.expressions.strings import format_value
 from crescando.compute.expressions.values import Value, to_column
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.functions.vectors import from_results, on_columns
 from crescando.compute.statement.functions import Cause, result_type
-from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.datatypes.temporal.to_char import timestamp_to_char
 from crescando.schema import DataType
 
 INT, FLOAT, TIMESTAMP = DataType.INT64, DataType.FLOAT64, DataType.TIMESTAMP_NTZ

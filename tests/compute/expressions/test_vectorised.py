@@ -8,15 +8,15 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes import STORED_AS, json
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL
 from crescando.client.data.column_rows import ColumnRows
 from crescando.compute.expressions.aggregate import Accumulator, finish
 from crescando.compute.expressions.values import Value, to_column
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause, result_type
 from crescando.compute.statement.shape import Apply, ColumnRef
-from crescando.datatypes import STORED_AS, json
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.compute.expressions.test_wide import INT, PRICE, numbers

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL, canonical, pack, unpack
 from crescando.client.data.column_rows import ColumnRows
 from crescando.compute.expressions import evaluate, unpacked, wide_sums
 from crescando.compute.expressions.decimal128 import from_decimal128, to_decimal128
@@ -17,7 +18,6 @@ from crescando.compute.expressions.wide_scalars import divide
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause, result_type
 from crescando.compute.statement.shape import Apply, ColumnRef
-from crescando.datatypes.vardecimal import VARDECIMAL, canonical, pack, unpack
 from crescando.errors import CrescandoError
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType

@@ -5,11 +5,11 @@ from decimal import Decimal
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL, unpack
 from crescando.compute.expressions import wide, wide_logarithms
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.vardecimal import VARDECIMAL, unpack
 from crescando.schema import DataType
 from tests.scale import quick_cover
 

@@ -2,12 +2,12 @@
 
 from random import Random
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ColumnRows
 from crescando.compute.expressions.values import to_column
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.shape import Apply, ColumnRef
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
 from tests.compute.expressions.test_wide import INT, numbers

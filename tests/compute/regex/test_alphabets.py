@@ -2,9 +2,9 @@
 
 import pytest
 
+from crescando.catalog.datatypes.collations import collation_named
 from crescando.compute.regex.alphabets import _CASED_END, alphabet_of
 from crescando.compute.regex.classes import LAST
-from crescando.datatypes.collations import collation_named
 from tests.scale import full_only
 from tests.system import require_collation
 

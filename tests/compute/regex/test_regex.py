@@ -6,13 +6,13 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.expressions.values import to_column
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.functions.vectors import from_results
 from crescando.compute.regex.columns import RegexAutomata, matching
 from crescando.compute.regex.program import compiled
-from crescando.datatypes.registry import DataError
 from crescando.schema import DataType
 from tests.scale import quick_cases, scaled
 

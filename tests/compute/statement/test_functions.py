@@ -10,6 +10,7 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute.expressions import arithmetic
 from crescando.compute.expressions.evaluate import evaluate
 from crescando.compute.expressions.power import power
@@ -19,7 +20,6 @@ from crescando.compute.scalar.operators import operator_for
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import OPERATORS, STRING_LENGTH_MAX, TEMPORAL, Cause, result_type
 from crescando.compute.statement.shape import Kind, Projection, Shape
-from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import TypeMismatchError

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.catalog.datatypes.datetimes import DATE_MAX
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
 from crescando.compute.statement.shape import (
     Apply,
@@ -24,7 +25,6 @@ from crescando.compute.statement.shape import (
     Projection,
     Shape,
 )
-from crescando.datatypes.datetimes import DATE_MAX
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import index
 from crescando.engine.scan.match import matcher as match

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.temporal.units import DAY
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.expressions.casts import domain_errors
@@ -21,7 +22,6 @@ from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.values import Value
 from crescando.compute.statement.functions import TRUNC_UNITS
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
-from crescando.datatypes.temporal.units import DAY
 from crescando.engine.plan import ComputedPath
 from crescando.engine.scan.match.computed import VARIANTS_MAX, variants
 from crescando.engine.scan.match.join import bounds_of

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.evaluate import evaluate
 from crescando.compute.expressions.frame import RowFrame
@@ -20,7 +21,6 @@ from crescando.compute.expressions.values import Value
 from crescando.compute.regex.columns import RegexAutomata
 from crescando.compute.regex.program import compiled
 from crescando.compute.statement.shape import Apply, Parameter, Term
-from crescando.datatypes.registry import DataError
 from crescando.engine.validate import columns_of
 
 OPERATORS = frozenset({"like", "ilike", "regexp_like", "collated_regexp_like"})

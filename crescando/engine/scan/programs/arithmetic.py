@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.scaled import UNITS_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.scan.programs.assembler import Assembler
 from crescando.engine.scan.programs.parts import Operand
 from crescando.schema import DIGITS_MAX, DataType

@@ -10,17 +10,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import gcd
 
+from crescando.catalog.datatypes.registry import DataError
+from crescando.catalog.datatypes.temporal.to_char import resolution
+from crescando.catalog.datatypes.temporal.units import DAY, MICROS, unit_named
+from crescando.catalog.datatypes.temporal.zones import zone_of
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.expressions.unpacked import unpacked
 from crescando.compute.expressions.values import Value
 from crescando.compute.expressions.wide_scalars import QUOTIENT_DIGITS
 from crescando.compute.functions.time_vectors import spans
 from crescando.compute.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
-from crescando.datatypes.registry import DataError
-from crescando.datatypes.temporal.to_char import resolution
-from crescando.datatypes.temporal.units import DAY, MICROS, unit_named
-from crescando.datatypes.temporal.zones import zone_of
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.schema import DataType
 
 _UNITS = {f"trunc_{each}": MICROS.get(each, DAY) for each in TRUNC_UNITS}

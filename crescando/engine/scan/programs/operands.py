@@ -12,6 +12,7 @@ from functools import partial, reduce
 from math import gcd
 from typing import Any
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.scaled import UNITS_MAX
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
@@ -21,7 +22,6 @@ from crescando.compute.functions.plugins import calls_last, has_call
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.relations import split_id
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
 from crescando.engine.plan import n_nodes

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from crescando.catalog.datatypes.temporal.units import DAY
 from crescando.compute.kernels.program_format import ZONE_ROWS
 from crescando.compute.statement.relations import Relation, Stored
 from crescando.compute.statement.shape import Parameter
-from crescando.datatypes.temporal.units import DAY
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.programs.binding import Binding

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.scaled import UNITS_MAX
@@ -30,7 +31,6 @@ from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.program_groups import count_distinct
 from crescando.compute.statement.functions import DISTINCT_SUMS, SUMS, aggregate_type
 from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.engine.group_filters import GroupColumns, GroupSelector
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.engine.scan.programs.assembler import TRUE, Linear, constant, wrapped

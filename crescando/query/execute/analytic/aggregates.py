@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.functions.floats import DUCKDB_FAILURE
 from crescando.compute.statement.functions import aggregate_type
-from crescando.datatypes.registry import PRECISION_MAX
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.query.execute.analytic import sums
 from crescando.query.execute.analytic.sums import QUOTIENT as QUOTIENT
 from crescando.query.execute.analytic.sums import quotient as quotient

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_stored import stored_arrow
 from crescando.compute.expressions.decimal128 import read_decimal128, to_decimal128, write_decimal128
@@ -14,7 +15,6 @@ from crescando.compute.expressions.unpacked import Unpacked, decoded
 from crescando.compute.expressions.values import Value, from_column, to_column
 from crescando.compute.guard import BATCH_BYTES, claim_whole
 from crescando.compute.statement.shape import Column
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.extracts import KeptPages, Pages
 from crescando.query.execute.analytic.long_values import LONG_BYTES

@@ -6,9 +6,9 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.functions.floats import DUCKDB_FAILURE
 from crescando.compute.statement.shape import Apply
-from crescando.datatypes.arrays import array_type
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.exact import compared
 from crescando.expressions.expression import (

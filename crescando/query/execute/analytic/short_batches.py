@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack
 from crescando.compute.expressions.python_values import python_value
 from crescando.compute.scalar.terms import prepare_term, smallest_cause
 from crescando.compute.statement.shape import Apply
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 

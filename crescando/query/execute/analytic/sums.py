@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.registry import PRECISION_MAX, DataError
+from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack, scale_of, unpack
 from crescando.compute.columns import limbs
 from crescando.compute.expressions.distinct import extreme_rows, factorise
 from crescando.compute.expressions.float_sums import nearest_floats
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.statement.functions import Cause
-from crescando.datatypes.registry import PRECISION_MAX, DataError
-from crescando.datatypes.vardecimal import UNROUNDED, VARDECIMAL, pack, scale_of, unpack
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.exchange import array_of, combined, sized_decimals, value_of
 from crescando.schema import DIGITS_MAX, DataType

@@ -15,12 +15,12 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, NamedTuple, TypeGuard
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL, pack, scale_of, unpack
 from crescando.compute.expressions.python_values import python_value
 from crescando.compute.expressions.wide_scalars import KEY_MAX, KEY_SCALE
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.statement.functions import TEMPORAL
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.datatypes.vardecimal import VARDECIMAL, pack, scale_of, unpack
 from crescando.engine.validate import columns_of
 from crescando.errors import StatementError
 from crescando.query.execute.analytic.lists import LIST_INPUTS

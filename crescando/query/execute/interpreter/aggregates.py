@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.scaled import UNITS_MAX
@@ -17,7 +18,6 @@ from crescando.compute.expressions.float_sums import float_digits, nearest_float
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.expressions.values import Value, both_valid
 from crescando.compute.kernels.merging import ADD, ALL_ROWS, MINIMUM, merge_at
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.query.execute.interpreter.arguments import Arguments
 from crescando.query.execute.interpreter.expressions import Expressions
 from crescando.query.execute.interpreter.lists import listed

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.values import Value
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.expressions.expression import Call, Expr
 from crescando.expressions.interval import DAY_US, STEP_US, UNITS, parts_of
 from crescando.expressions.parameters import UNBOUND

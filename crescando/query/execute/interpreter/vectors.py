@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ValueRows
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import I64
@@ -18,7 +19,6 @@ from crescando.compute.expressions.values import Value, both_valid
 from crescando.compute.functions.equality import canonical_values
 from crescando.compute.statement.functions import TEMPORAL
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
-from crescando.datatypes.vardecimal import VARDECIMAL
 from crescando.query.logical import plan
 from crescando.schema import DataType
 

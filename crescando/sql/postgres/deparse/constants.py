@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from datetime import UTC
 
+from crescando.catalog.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.catalog.originals import Mention
-from crescando.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.sql.postgres import literals, oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.types import WITH_PRECISION, Type

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal.units import HOUR, MICROS, MINUTE, SECOND
 from crescando.compute.functions.time_fields import SCALES
 from crescando.compute.statement.functions import OPERATORS, TRUNC_UNITS
-from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.units import HOUR, MICROS, MINUTE, SECOND
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.clock import LATER_CLOCKS, statement_start
 from crescando.sql.postgres import overloads, rules

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from functools import lru_cache, partial, reduce
 from typing import Any
 
-from crescando.datatypes.temporal.interval_strings import parse_interval
-from crescando.datatypes.temporal.units import DAY, MONTH_DAYS
+from crescando.catalog.datatypes.temporal.interval_strings import parse_interval
+from crescando.catalog.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.errors import PostgresError
 from crescando.sql.postgres import overloads, rules
 from crescando.sql.postgres.bound_values import LiteralSlot, Render, rendered, resolved

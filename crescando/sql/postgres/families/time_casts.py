@@ -9,12 +9,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.catalog.datatypes.precisions import ROUNDING, with_precision
+from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal.datetime_strings import RELATIVE
+from crescando.catalog.datatypes.temporal.interval_strings import format_interval, read_interval
+from crescando.catalog.datatypes.temporal.zones import zone_of
 from crescando.catalog.sources import READERS_ZONE
-from crescando.datatypes.precisions import ROUNDING, with_precision
-from crescando.datatypes.temporal import fields
-from crescando.datatypes.temporal.datetime_strings import RELATIVE
-from crescando.datatypes.temporal.interval_strings import format_interval, read_interval
-from crescando.datatypes.temporal.zones import zone_of
 from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import rules, zones

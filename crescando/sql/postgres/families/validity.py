@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from crescando.datatypes.registry import is_invalid_input
-from crescando.datatypes.temporal.interval_strings import lacks_space
+from crescando.catalog.datatypes.registry import is_invalid_input
+from crescando.catalog.datatypes.temporal.interval_strings import lacks_space
 from crescando.errors import PostgresError
 from crescando.sql.postgres import literals, rules
 from crescando.sql.postgres.inputs import parser

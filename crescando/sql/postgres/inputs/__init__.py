@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando.catalog.datatypes import TYPES
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
+from crescando.catalog.datatypes.elements import BOOLEANS as BOOLEANS
+from crescando.catalog.datatypes.floats import parse_float
+from crescando.catalog.datatypes.temporal.interval_strings import read_interval
 from crescando.compute.expressions.python_values import python_value
 from crescando.compute.expressions.strings import format_value
-from crescando.datatypes import TYPES
-from crescando.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
-from crescando.datatypes.elements import BOOLEANS as BOOLEANS
-from crescando.datatypes.floats import parse_float
-from crescando.datatypes.temporal.interval_strings import read_interval
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import datetimes, numbers, strings

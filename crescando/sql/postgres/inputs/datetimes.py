@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from crescando.catalog.datatypes import STORED_AS
+from crescando.catalog.datatypes.datetimes import microseconds
+from crescando.catalog.datatypes.temporal import datetime_strings
+from crescando.catalog.datatypes.temporal.datetime_strings import Host
 from crescando.compute.expressions.python_values import python_value
-from crescando.datatypes import STORED_AS
-from crescando.datatypes.datetimes import microseconds
-from crescando.datatypes.temporal import datetime_strings
-from crescando.datatypes.temporal.datetime_strings import Host
 from crescando.sql.clock import CLOCK, current_time
 from crescando.sql.postgres import oids, zones
 

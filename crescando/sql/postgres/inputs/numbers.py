@@ -6,7 +6,7 @@ import decimal
 import re
 from decimal import Decimal
 
-from crescando.datatypes.registry import StoreLimitError
+from crescando.catalog.datatypes.registry import StoreLimitError
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax

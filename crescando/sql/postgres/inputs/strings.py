@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from crescando.catalog.datatypes import json, uuids
 from crescando.compute.functions.binary import parse_bytea as parse_bytea
-from crescando.datatypes import json, uuids
 from crescando.sql.postgres import oids
 
 

@@ -8,12 +8,12 @@ from functools import cached_property
 from itertools import accumulate
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Index, Unique
+from crescando.catalog.datatypes.array_literals import join_array
 from crescando.catalog.names import SEQUENCE_ENTRY
 from crescando.catalog.namespaces import new_entry
 from crescando.catalog.originals import Mention, filled, mentions_in, template_for
 from crescando.catalog.sequences import Sequence, sequences_of
 from crescando.compute.functions.formatting import quote_ident
-from crescando.datatypes.array_literals import join_array
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan

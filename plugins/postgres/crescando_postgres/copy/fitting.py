@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any
 
 from crescando import ColumnDef, DataType, errors
-from crescando.datatypes.array_literals import mapped
-from crescando.datatypes.precisions import with_precision
-from crescando.datatypes.registry import PRECISION_MAX, DataError, StoreLimitError
-from crescando.datatypes.vardecimal import PLACES_MAX, fitted
+from crescando.catalog.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.precisions import with_precision
+from crescando.catalog.datatypes.registry import PRECISION_MAX, DataError, StoreLimitError
+from crescando.catalog.datatypes.vardecimal import PLACES_MAX, fitted
 from crescando.sql.constant import normalise, to_stored
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.types import WITH_PRECISION, Type, type_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from crescando.datatypes.registry import StoreLimitError, is_invalid_input
+from crescando.catalog.datatypes.registry import StoreLimitError, is_invalid_input
 from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.inputs.invalid import quoted
 from crescando_postgres.copy.splitting import Absent, Field

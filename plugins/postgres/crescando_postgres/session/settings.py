@@ -9,8 +9,8 @@ from math import inf
 from typing import NamedTuple
 
 import crescando
+from crescando.catalog.datatypes.temporal.datetime_strings import date_order
 from crescando.catalog.names import DATABASE
-from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.sql.clock import Clock
 from crescando.sql.parser.control import LEVELS
 from crescando.sql.postgres import zones

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from crescando.datatypes.array_literals import ELEMENTS_MAX, multidimensional, starting_at, too_many
+from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX, multidimensional, starting_at, too_many
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import VECTORS
 from crescando.sql.postgres.inputs.invalid import bad_binary

@@ -5,8 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import struct
 
-from crescando.datatypes.datetimes import EPOCH_NTZ
-from crescando.datatypes.temporal.datetime_strings import RANGE_HINT
+from crescando.catalog.datatypes.datetimes import EPOCH_NTZ
+from crescando.catalog.datatypes.temporal.datetime_strings import RANGE_HINT
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import bad_binary
 from crescando.sql.postgres.instants import instant_text

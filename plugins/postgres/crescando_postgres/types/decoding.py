@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.datatypes import json, uuids
-from crescando.datatypes.array_literals import mapped
+from crescando.catalog.datatypes import json, uuids
+from crescando.catalog.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, parser, refuse_type
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from crescando import DataType
-from crescando.datatypes.networks import Address
+from crescando.catalog.datatypes.networks import Address
 
 _NUMBERS = {"int16": ">h", "int32": ">i", "int64": ">q", "float64": ">d"}
 _INTERVAL = struct.Struct(">qii")

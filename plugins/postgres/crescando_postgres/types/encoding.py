@@ -14,9 +14,9 @@ from functools import lru_cache
 from typing import Any
 
 from crescando import DataType
+from crescando.catalog.datatypes import floats, json, uuids
+from crescando.catalog.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.compute.functions.json_normalizing import are_normalized
-from crescando.datatypes import floats, json, uuids
-from crescando.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, VECTORS, parser

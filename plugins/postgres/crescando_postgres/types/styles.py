@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 from crescando import Answer
-from crescando.datatypes import bytea
-from crescando.datatypes.array_literals import mapped
-from crescando.datatypes.intervals import span_of, unpack
-from crescando.datatypes.temporal.interval_strings import format_iso_interval
+from crescando.catalog.datatypes import bytea
+from crescando.catalog.datatypes.array_literals import mapped
+from crescando.catalog.datatypes.intervals import span_of, unpack
+from crescando.catalog.datatypes.temporal.interval_strings import format_iso_interval
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.inputs import parser

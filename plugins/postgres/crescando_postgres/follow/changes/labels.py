@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from crescando.datatypes.array_literals import join_array, mapped, split_array
-from crescando.datatypes.registry import DataError
+from crescando.catalog.datatypes.array_literals import join_array, mapped, split_array
+from crescando.catalog.datatypes.registry import DataError
 from crescando_postgres.follow.connection.pgoutput import Row
 from crescando_postgres.follow.definitions.publication import Enum, Table
 from crescando_postgres.follow.schema.mapping import Mapper

@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import ColumnDef
+from crescando.catalog.datatypes.json import DEPTH_MAX
 from crescando.client.data.arrow import marked_normal
-from crescando.datatypes.json import DEPTH_MAX
 from crescando.errors import StatementError
 from crescando.sql.parser.copy import Copy
 from crescando_postgres.copy.conversion import ColumnConverter

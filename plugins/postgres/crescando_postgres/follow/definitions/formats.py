@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from crescando.datatypes.formats import Formats
+from crescando.catalog.datatypes.formats import Formats
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
 

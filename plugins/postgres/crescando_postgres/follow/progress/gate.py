@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import crescando
 from crescando import mirror
+from crescando.catalog.datatypes.temporal.datetime_strings import date_order
 from crescando.catalog.names import DATABASE
 from crescando.catalog.sources import (
     DEFAULTS_SETTING,
@@ -19,7 +20,6 @@ from crescando.catalog.sources import (
     gap_of,
     source_settings,
 )
-from crescando.datatypes.temporal.datetime_strings import date_order
 from crescando.schema import sources_of
 from crescando.sql.postgres.source_settings import ASSUMED, LOCALES
 from crescando_postgres.errors import PgError

@@ -6,7 +6,7 @@ refused, and its removal causes a new copy of the table.
 
 from __future__ import annotations
 
-from crescando.datatypes.collations import collation_named, doubt_about
+from crescando.catalog.datatypes.collations import collation_named, doubt_about
 from crescando_postgres.follow.definitions.publication import Column, KeyPart, Table
 from crescando_postgres.follow.schema.mapping import Mapper
 

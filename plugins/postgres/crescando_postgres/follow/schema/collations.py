@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando.catalog.constraints import quoted
-from crescando.datatypes.collations import APPROXIMATE, LOOSE, UNICODE, collation_named, doubt_about
+from crescando.catalog.datatypes.collations import APPROXIMATE, LOOSE, UNICODE, collation_named, doubt_about
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.publication import Collation, Table

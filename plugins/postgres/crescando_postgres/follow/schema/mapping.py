@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from crescando import ColumnDef, DataType, Session, TableSchema
 from crescando.catalog.constraints import quoted
+from crescando.catalog.datatypes import POSTGRES
+from crescando.catalog.datatypes.registry import PRECISION_MAX
 from crescando.catalog.names import (
     COLLATION,
     RESTORED,
@@ -20,8 +22,6 @@ from crescando.catalog.names import (
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Gap, with_gap, with_option
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.common.logs import get_logger
-from crescando.datatypes import POSTGRES
-from crescando.datatypes.registry import PRECISION_MAX
 from crescando.errors import CrescandoError
 from crescando.mirror import Mirror
 from crescando.sql.postgres import oids

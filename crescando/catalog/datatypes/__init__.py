@@ -1,0 +1,18 @@
+"""The column types. Each is one `Descriptor` in the module of its family, from which all layers read.
+
+Entry point: `DataType.descriptor`.
+Reading order: registry, numbers, strings, datetimes, arrays.
+"""
+
+from importlib import import_module
+from pkgutil import iter_modules
+
+from crescando.catalog.datatypes.arrays import register_arrays
+from crescando.catalog.datatypes.registry import BY_CLASS, POSTGRES, STORED_AS, TYPES, DataType
+
+__all__ = ["BY_CLASS", "POSTGRES", "STORED_AS", "TYPES", "DataType"]
+
+# Other modules derive tables from the registry when they are imported, so it must be complete here.
+for _module in iter_modules(__path__):
+    import_module(f"{__name__}.{_module.name}")
+register_arrays()
