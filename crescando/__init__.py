@@ -80,9 +80,9 @@ if TYPE_CHECKING:
     from crescando.expressions.binder.arguments import expr
     from crescando.expressions.expression import Expr, col, lit, param
     from crescando.files import export_file, load_file
-    from crescando.protocol.pins import PinnedPart, PinTicket
     from crescando.query.description import Description
     from crescando.registry import plugin
+    from crescando.roles.protocol.pins import PinnedPart, PinTicket
     from crescando.runtime.interpreter import tune_interpreter
     from crescando.schema import (
         ColumnDef,
@@ -184,7 +184,7 @@ _EXPORTS = {
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",
     "files": "export_file load_file",
-    "protocol.pins": "PinnedPart PinTicket",
+    "roles.protocol.pins": "PinnedPart PinTicket",
     "query.description": "Description",
     "registry": "plugin",
     "runtime.interpreter": "tune_interpreter",

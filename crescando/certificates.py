@@ -31,7 +31,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from crescando.common.clock import time
 from crescando.common.paths import local_path
 from crescando.errors import CredentialsError
-from crescando.protocol.authorization import ROLES
+from crescando.roles.protocol.authorization import ROLES
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import REVOKED_FILE, FileCredentials, check_private
 from crescando.transport.handshake import CLUSTER

@@ -11,8 +11,8 @@ from crescando.client.execution import write_sizes
 from crescando.compute.statement import functions, relations, shape
 from crescando.engine import preparing, validate
 from crescando.expressions import expression, parser
-from crescando.protocol import pins
 from crescando.query.bind import expansion, translate
+from crescando.roles.protocol import pins
 from crescando.routing import loads
 from crescando.spec import ClientLimits, StorageLimits
 from crescando.transactions import write_paths

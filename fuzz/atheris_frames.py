@@ -12,7 +12,7 @@ from pathlib import Path
 
 import atheris
 
-with atheris.instrument_imports(include=["crescando.transport", "crescando.protocol.codec"]):
+with atheris.instrument_imports(include=["crescando.transport", "crescando.roles.protocol.codec"]):
     from fuzz.frames import Target, seeds
 
 _TARGET = Target()

@@ -20,8 +20,8 @@ from typing import Any
 
 import msgspec
 
-from crescando.protocol import codec as wire
-from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
 from crescando.transport.base import Channel, Endpoint
 from crescando.transport.connection import StreamConnection
 from crescando.transport.framing import FrameKind, header
@@ -37,7 +37,7 @@ from crescando.transport.handshake import (
 from crescando.transport.link import Dial, SocketLink
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
-from tests.protocol.test_codec import ENCODED, MESSAGES
+from tests.roles.protocol.test_codec import ENCODED, MESSAGES
 
 SLOW_S = 1.0
 GROWTH_BYTES = 64 << 20

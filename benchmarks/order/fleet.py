@@ -16,7 +16,7 @@ from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import MEMBERS
 from crescando.certificates import Authority
 from crescando.nodes.address_book import AddressBook
-from crescando.protocol.discovery import ProcessAddress
+from crescando.roles.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
 from crescando.runtime.loop import LoopScheduler
 from crescando.transport.sockets import SocketTransport

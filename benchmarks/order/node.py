@@ -20,8 +20,8 @@ from benchmarks.order.event_loop import run
 from benchmarks.order.hosting import Processes, assembly_of
 from crescando.nodes.address_book import AddressBook
 from crescando.process import ProcessCore
-from crescando.protocol import codec as wire
-from crescando.protocol.discovery import ProcessAddress
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.router import Router
 from crescando.runtime.interpreter import tune_interpreter

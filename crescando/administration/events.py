@@ -19,7 +19,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, chec
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, Mutex
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
-from crescando.protocol.messages import Watch, WatchReply
+from crescando.roles.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId
 from crescando.routing.events import (
     Available,

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.protocol.migration import CopyProgress, TransferId
+from crescando.roles.protocol.migration import CopyProgress, TransferId
 from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.placement import RangeSize
 from crescando.types import ProcessId

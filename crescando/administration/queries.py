@@ -17,8 +17,8 @@ from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import CrescandoError, DeadlineError, refusal_error
-from crescando.protocol.messages import SIZE_RANGES_MAX, Retire, RetireRefused, SizeReply, SizeRequest
-from crescando.protocol.migration import CopyProgress, ProgressReply, ProgressRequest, TransferId
+from crescando.roles.protocol.messages import SIZE_RANGES_MAX, Retire, RetireRefused, SizeReply, SizeRequest
+from crescando.roles.protocol.migration import CopyProgress, ProgressReply, ProgressRequest, TransferId
 from crescando.routing.control import Compare
 from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.config import Rubberband

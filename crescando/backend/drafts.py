@@ -15,10 +15,10 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
-from crescando.protocol.commits import encode_writes
-from crescando.protocol.requests import Request, RequestBatch
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import TokenBatch
+from crescando.roles.protocol.commits import encode_writes
+from crescando.roles.protocol.requests import Request, RequestBatch
 from crescando.routing.base import Refusal
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import (

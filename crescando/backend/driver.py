@@ -35,7 +35,10 @@ from crescando.common.threads import Future, cannot_wait
 from crescando.compute.guard import unguarded
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
-from crescando.protocol.requests import (
+from crescando.roles.client.core import Client
+from crescando.roles.client.lock_session import LockSession
+from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
+from crescando.roles.protocol.requests import (
     RETURNED_BYTES_MAX,
     GroupsPage,
     MultiPartRead,
@@ -44,9 +47,6 @@ from crescando.protocol.requests import (
     RequestBatch,
     SchemaChanged,
 )
-from crescando.roles.client.core import Client
-from crescando.roles.client.lock_session import LockSession
-from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport

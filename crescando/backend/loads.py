@@ -17,8 +17,8 @@ from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
 from crescando.errors import LOAD_GONE, JobConflictError, LoadGoneError, RefusedError
-from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.requests import LoadBegin
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema

@@ -13,10 +13,10 @@ from crescando.common.threads import Future
 from crescando.compute.statement.shape import encode_parameters
 from crescando.engine.table_profiles import TableProfile
 from crescando.errors import UnknownTableError
-from crescando.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
-from crescando.protocol.pins import PinCommand, PinResponse
-from crescando.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
+from crescando.roles.protocol.pins import PinCommand, PinResponse
+from crescando.roles.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.routing.tables import TableConfig
 from crescando.types import KeyRange, ProcessId
 

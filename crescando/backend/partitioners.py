@@ -33,9 +33,9 @@ from crescando.compute.statement.partitioner import CheckedPartitioner, partitio
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.position_samples import LIGHT_ROWS
 from crescando.errors import NoQuorumError, PluginError
-from crescando.protocol.requests import Request, RequestBatch, StagedChunk
-from crescando.protocol.samples import SampleReply
 from crescando.roles.client.tracking.records import TokenBatch
+from crescando.roles.protocol.requests import Request, RequestBatch, StagedChunk
+from crescando.roles.protocol.samples import SampleReply
 from crescando.routing.control import Publish, decode_control
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, TableSchema

@@ -36,12 +36,19 @@ from crescando.errors import (
     RefusedError,
     SessionRefusedError,
 )
-from crescando.protocol.commits import decode_certificate
-from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.core import CANCELLED_UNSENT
 from crescando.roles.client.lock_session import LockSession
 from crescando.roles.client.single_run import SingleRunClient
 from crescando.roles.client.tracking.records import Completion, TokenBatch
+from crescando.roles.protocol.commits import decode_certificate
+from crescando.roles.protocol.requests import (
+    LOAD_REPEAT,
+    LoadBegin,
+    LoadEnd,
+    Request,
+    RequestBatch,
+    SchemaChanged,
+)
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump

@@ -12,8 +12,8 @@ from crescando.client.futures.waiting import outage_limit_s
 from crescando.common.scopes import covers
 from crescando.common.threads import Future
 from crescando.errors import DeadlineError, NoQuorumError
-from crescando.protocol.samples import SampleReply, SampleRequest
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.samples import SampleReply, SampleRequest
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId

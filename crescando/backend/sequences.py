@@ -29,8 +29,8 @@ from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.common.threads import Future, new_mutex
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
-from crescando.protocol.requests import SchemaChanged
 from crescando.roles.client.core import Client
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.routing.control import SetCounter
 from crescando.routing.sequences import SEVERAL, Counter, find
 from crescando.routing.store import StoreConfig

@@ -21,8 +21,9 @@ from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise, then
 from crescando.common.threads import Future
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
-from crescando.protocol.messages import PinRequest
-from crescando.protocol.pins import (
+from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.messages import PinRequest
+from crescando.roles.protocol.pins import (
     HoldingRequest,
     KeepPin,
     NarrowPin,
@@ -33,7 +34,6 @@ from crescando.protocol.pins import (
     PinReplicas,
     ReleasePin,
 )
-from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
 from crescando.types import LoadId, ProcessId
 

@@ -59,8 +59,8 @@ from crescando.errors import (
     SpecError,
 )
 from crescando.levels import DISK_FORMATS, LEVEL, level_of
-from crescando.protocol.loads import RESTORE_JOB
 from crescando.registry import Configured, select
+from crescando.roles.protocol.loads import RESTORE_JOB
 from crescando.routing.control import Restore
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, Partition, TableSchema

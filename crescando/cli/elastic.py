@@ -23,7 +23,7 @@ from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile
-    from crescando.protocol.branches import PreparationProgress
+    from crescando.roles.protocol.branches import PreparationProgress
 
 MOVE_TIMEOUT_S = 3600.0
 """Default wait for a ring change. The change continues after a timeout."""

@@ -23,7 +23,7 @@ from crescando.expressions.expression import Expr, call, col, connect, param
 from crescando.expressions.values.columns import column_from_list
 from crescando.expressions.values.fitting import normalised_column
 from crescando.expressions.values.spellings import canonical_column
-from crescando.protocol.requests import Isolation
+from crescando.roles.protocol.requests import Isolation
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import precision_of
 

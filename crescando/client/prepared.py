@@ -44,7 +44,7 @@ from crescando.expressions.binder.normalize import (
 )
 from crescando.expressions.binder.template import Params, Prepared, Template, bind_returning
 from crescando.expressions.parameters import Value
-from crescando.protocol.requests import Explanation, Explanations, Request
+from crescando.roles.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
 
 SCHEMA_ERRORS = (KeyUpdateError, TypeMismatchError, UnknownColumnError, UnknownTableError)

@@ -67,7 +67,7 @@ from crescando.expressions.binder.template import (
     group_columns,
 )
 from crescando.expressions.expression import Expr, data_type
-from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
+from crescando.roles.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
 RECHECK_S = 1.0

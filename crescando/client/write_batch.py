@@ -22,7 +22,7 @@ from crescando.client.table import Table
 from crescando.compute.statement.shape import STEPS_MAX, Kind
 from crescando.errors import RefusedError, StatementError
 from crescando.expressions.binder.sizes import checked_size
-from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.protocol.requests import Request, WriteOutcome
 
 V = TypeVar("V")
 

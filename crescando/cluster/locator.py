@@ -14,7 +14,7 @@ from crescando.errors import DeadlineError, SessionRefusedError
 from crescando.levels import LEVEL, client_refusal
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import NodeClient
-from crescando.protocol.discovery import NODE, NodeStatus, ProcessAddress, node_of
+from crescando.roles.protocol.discovery import NODE, NodeStatus, ProcessAddress, node_of
 from crescando.routing.roster import Roster, newest
 from crescando.transport.base import NetworkTransport
 from crescando.transport.handshake import Address

@@ -47,7 +47,10 @@ from crescando.nodes.address_book import AddressBook
 from crescando.nodes.client_limits import remote_limits
 from crescando.nodes.credentials import client_credentials
 from crescando.nodes.discovery import REPLY_S, NodeClient
-from crescando.protocol.discovery import (
+from crescando.registry import Choice
+from crescando.roles.client.core import Client
+from crescando.roles.client.single_run import SingleRunClient
+from crescando.roles.protocol.discovery import (
     NO_LEADER,
     NODE,
     ChangeRouters,
@@ -59,9 +62,6 @@ from crescando.protocol.discovery import (
     is_transient,
     node_of,
 )
-from crescando.registry import Choice
-from crescando.roles.client.core import Client
-from crescando.roles.client.single_run import SingleRunClient
 from crescando.routing.comparison import Difference
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest

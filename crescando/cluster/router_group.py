@@ -16,7 +16,7 @@ from crescando.composition.hosting import Processes
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.quorum import Membership
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
-from crescando.protocol.discovery import is_transient
+from crescando.roles.protocol.discovery import is_transient
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread

@@ -19,7 +19,7 @@ from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.health import Health, client_health
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.metrics import Family
-from crescando.protocol.discovery import NodeStatus
+from crescando.roles.protocol.discovery import NodeStatus
 from crescando.session.store import Session, Store
 
 __all__ = ["Family", "Figure", "Service", "ServiceMonitor"]

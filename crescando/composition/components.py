@@ -13,10 +13,10 @@ from crescando.engine.base import Engine
 from crescando.engine.parallel import Workers
 from crescando.engine.plugin import create_engine
 from crescando.errors import PluginError
-from crescando.protocol import codec as wire
 from crescando.registry import Choice, Plugin, select
 from crescando.roles.client.core import Client
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol import codec as wire
 from crescando.routing.base import Multicast
 from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application

@@ -30,7 +30,7 @@ from crescando.engine.parallel import Workers
 from crescando.errors import CrescandoError, DiskError
 from crescando.memory.pool import POOL
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import NO_LEADER
+from crescando.roles.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.persistence import Persistence

@@ -27,7 +27,7 @@ from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
 from crescando.memory.pool import RETRY_S
-from crescando.protocol.requests import (
+from crescando.roles.protocol.requests import (
     GroupBlock,
     GroupsPage,
     MultiPartRead,

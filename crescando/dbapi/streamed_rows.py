@@ -10,7 +10,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.room import require_room, row_bytes
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.dbapi.errors import OperationalError, translated
-from crescando.protocol.result_block import SLICE_ROWS, Row
+from crescando.roles.protocol.result_block import SLICE_ROWS, Row
 
 
 class StreamedRows:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from crescando.common.scopes import covers, cut
 from crescando.durability.format import State
 from crescando.durability.recovery import Recovery
-from crescando.protocol.findings import Findings, LogEnd, Part, Replica
+from crescando.roles.protocol.findings import Findings, LogEnd, Part, Replica
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 

@@ -76,7 +76,7 @@ class Roster(Struct, frozen=True):
 
 
 class Layout(Struct, frozen=True):
-    """A router's record of the owners of the rows; see `protocol.discovery.Layout`."""
+    """A router's record of the owners of the rows; see `roles.protocol.discovery.Layout`."""
 
     position: int
     members: tuple[str, ...]

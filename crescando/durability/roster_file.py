@@ -11,7 +11,7 @@ from crescando.durability import format as stored
 from crescando.durability.disk import Disk
 from crescando.durability.sealed_json import is_intact, sealed
 from crescando.errors import DiskError
-from crescando.protocol.discovery import Layout
+from crescando.roles.protocol.discovery import Layout
 from crescando.routing.roster import Roster
 
 ROSTER = "roster.json"

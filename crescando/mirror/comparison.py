@@ -16,7 +16,7 @@ from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection
 from crescando.errors import RefusedError
 from crescando.mirror.link import Link
 from crescando.mirror.state import state_of
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.session.store import Session
 from crescando.transactions.buffer.layout import condition, conjunction, layout_of

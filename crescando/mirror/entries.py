@@ -40,8 +40,8 @@ from crescando.mirror.definitions import broken_views, is_expendable, redefiniti
 from crescando.mirror.link import Link
 from crescando.mirror.state import State, StateRow
 from crescando.mirror.successors import former_sources, reunited
-from crescando.protocol.requests import Request
 from crescando.query.ddl.user_types import with_type_replaced
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema, sources_of
 from crescando.session.store import Session
 

@@ -11,8 +11,8 @@ from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter
 from crescando.errors import RefusedError
 from crescando.mirror.entries import Change
 from crescando.mirror.link import Link
-from crescando.protocol.requests import Request
 from crescando.query.ddl.user_types import with_type_replaced
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.buffer.layout import condition, layout_of
 from crescando.types import FULL_RING

@@ -15,7 +15,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, result_steps, wait
 from crescando.common.threads import Future
 from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.session.store import Session
 from crescando.transactions.buffer.layout import Values

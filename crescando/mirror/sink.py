@@ -47,7 +47,7 @@ from crescando.mirror.labels import relabelling
 from crescando.mirror.link import WHAT, Link
 from crescando.mirror.state import State, StateRow
 from crescando.mirror.writes import Convert, Writes, size_of
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session
 from crescando.transactions.atomic.guarded import fork_write

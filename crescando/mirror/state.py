@@ -32,7 +32,7 @@ from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
 from crescando.mirror.copies import create_copies, discard_copies
 from crescando.mirror.link import Link
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
 from crescando.session.store import Session
 from crescando.transactions.atomic.guarded import Guard, guarded_write

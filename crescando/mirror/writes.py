@@ -28,7 +28,7 @@ from crescando.compute.statement.shape import (
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessChanges, RawRow, diverged
 from crescando.mirror.link import Link
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.transactions.buffer.layout import TableLayout, Values, condition, conjunction, layout_of
 from crescando.transactions.sender import Sender

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from crescando.protocol.discovery import NODE, ProcessAddress
+from crescando.roles.protocol.discovery import NODE, ProcessAddress
 from crescando.transport.handshake import Address
 from crescando.types import ProcessId
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import asdict, replace
 
-from crescando.protocol.discovery import NodeStatus
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.discovery import NodeStatus
 from crescando.transport.handshake import CLIENT_OVERHEAD_BYTES
 
 BATCH_BYTES_MAX = CLIENT_OVERHEAD_BYTES // 2

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from crescando.errors import CredentialsError
-from crescando.protocol.discovery import NODE
+from crescando.roles.protocol.discovery import NODE
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import ADMINISTRATOR
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 from crescando.composition.components import make_client_transport
 from crescando.errors import CrescandoError
 from crescando.nodes.address_book import AddressBook, addresses_of
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.discovery import (
     NO_LEADER,
     NODE,
     ChangeRouters,
@@ -69,7 +69,7 @@ class Survey:
 
 
 class NodeClient:
-    """Drives a `protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
+    """Drives a `roles.protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
 
     def __init__(self, asker: DiscoveryClient, transport: NetworkTransport, loop: LoopThread) -> None:
         self._asker, self._transport = asker, transport

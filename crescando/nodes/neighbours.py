@@ -16,7 +16,7 @@ from crescando.durability.log_ends_file import LogEndsFile
 from crescando.durability.roster_file import RosterFile
 from crescando.nodes.discovery import NodeClient
 from crescando.process import LEFT
-from crescando.protocol.discovery import Layout, RosterReply, ShareRoster, node_of
+from crescando.roles.protocol.discovery import Layout, RosterReply, ShareRoster, node_of
 from crescando.routing.roster import Address, NodeRecord, Roster
 from crescando.transport.credentials import serial_denial
 from crescando.types import ProcessId

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Mapping, Set
 from typing import NamedTuple
 
-from crescando.protocol.discovery import NodeState
+from crescando.roles.protocol.discovery import NodeState
 
 _MEMBER = {NodeState.STANDBY, NodeState.CATCHING_UP, NodeState.SERVING}
 _ENDING = {NodeState.DRAINING, NodeState.OUT}

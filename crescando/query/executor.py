@@ -56,7 +56,6 @@ from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import plan_select
@@ -75,6 +74,7 @@ from crescando.query.execute.running import (
 from crescando.query.explain import Explain
 from crescando.query.locks.query import LockingQuery
 from crescando.query.set_constraints import set_constraints
+from crescando.roles.protocol.requests import ReadInterruptedError, ReadOutcome
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.clock import CLOCK, carried
 from crescando.sql.parser.control import Control

@@ -15,7 +15,6 @@ from crescando.compute.guard import call_with
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
-from crescando.protocol.result_block import ResultPage
 from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.moves import OBSERVED_MOVES, Move, moved_lines
@@ -25,6 +24,7 @@ from crescando.query.execute.select import AnalyticPlan, TableQuery
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.rules import OBSERVER, Rule
 from crescando.query.typer import Typing
+from crescando.roles.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.sql.tree import WRITES
 from crescando.types import Position

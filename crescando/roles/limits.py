@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from crescando.protocol.requests import REQUEST_BYTES_MAX
+from crescando.roles.protocol.requests import REQUEST_BYTES_MAX
 
 UNLIMITED = 1 << 62
 """Stands for no limit."""

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from crescando.process import DRAINED, LEFT
-from crescando.protocol.messages import Retire, RetireRefused
+from crescando.roles.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.control import Join, Leave, encode_message

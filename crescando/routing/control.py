@@ -242,7 +242,7 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
     written : tuple of int
         The tables of the writes, which the draft must hold too.
     writes : bytes
-        See `protocol.commits.encode_writes`. Routers do not decode them.
+        See `roles.protocol.commits.encode_writes`. Routers do not decode them.
     may_grow : bool
         Whether the writes may add data.
     is_mirror : bool
@@ -450,7 +450,7 @@ class ExpireLoad(msgspec.Struct, frozen=True, array_like=True, tag="expire_load"
 class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
     """Makes every storage process keep a snapshot of tables at this log position.
 
-    The Config is unchanged. Readers refer to the pin by this message's id; see `protocol.pins`.
+    The Config is unchanged. Readers refer to the pin by this message's id; see `roles.protocol.pins`.
 
     Attributes
     ----------

@@ -12,7 +12,7 @@ from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
 from crescando.errors import PluginError
 from crescando.expressions.binder.template import Params
-from crescando.protocol.pins import PinReplicas
+from crescando.roles.protocol.pins import PinReplicas
 from crescando.schema import TableSchema
 from crescando.session.executors import Executors
 

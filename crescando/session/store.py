@@ -54,11 +54,11 @@ from crescando.common.threads import Future, Mutex, cannot_wait, new_mutex
 from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
-from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.view_changes import following_views
 from crescando.query.views import is_readable
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.registry import Choice
+from crescando.roles.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.blocks import Blocks
 from crescando.transactions.atomic.order import SessionOrder

@@ -24,7 +24,7 @@ from msgspec import msgpack
 
 from crescando.client.bulk.part_reader import is_done_within, response_of
 from crescando.errors import CrescandoError
-from crescando.protocol.pins import KeepPin, PinHeld, PinId, PinTicket, ReleasePin
+from crescando.roles.protocol.pins import KeepPin, PinHeld, PinId, PinTicket, ReleasePin
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.files import is_worker, state_directory
 from crescando.types import ProcessId

@@ -14,7 +14,7 @@ import numpy as np
 
 from crescando.client.matching import Matcher
 from crescando.errors import StatementError, TypeMismatchError
-from crescando.protocol.requests import Isolation
+from crescando.roles.protocol.requests import Isolation
 from crescando.schema import TableSchema
 from crescando.spark import versions
 from crescando.spark.arrow import arrow_rows, arrow_schema

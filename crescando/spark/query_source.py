@@ -27,7 +27,7 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, connect
 from crescando.expressions.parser import parse_expression
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.pins import PART_BYTES
+from crescando.roles.protocol.pins import PART_BYTES
 from crescando.schema import DataType
 from crescando.spark.arrow import answer_batches
 from crescando.spark.files import can_ship, once, ship, shipped_file

@@ -26,7 +26,7 @@ from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import with_fixed_draws
 from crescando.expressions.expression import Expr, Ordering, col, connect
 from crescando.expressions.parser import parse_expression
-from crescando.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinTicket
+from crescando.roles.protocol.pins import PART_BYTES, PARTS_MAX, PinnedPart, PinTicket
 from crescando.schema import DataType
 from crescando.spark.arrow import answer_batches
 from crescando.spark.connections import ConnectionInfo, connected

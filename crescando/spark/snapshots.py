@@ -20,7 +20,7 @@ from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.binder.template import Prepared
 from crescando.expressions.draws import new_seed
 from crescando.expressions.expression import Expr, col
-from crescando.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleasePin
+from crescando.roles.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleasePin
 from crescando.schema import TableSchema
 from crescando.session.pinned_snapshot import Pinned
 from crescando.spark import keeper

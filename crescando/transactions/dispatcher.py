@@ -46,7 +46,7 @@ from crescando.errors import (
     TableInUseError,
     TransactionTooLargeError,
 )
-from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions import write_paths

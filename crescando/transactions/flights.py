@@ -10,7 +10,7 @@ from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.common.signals import refuse_reentry
 from crescando.errors import CrescandoError
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.sql.clock import CLOCK, Clock
 
 TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"

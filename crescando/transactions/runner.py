@@ -28,8 +28,8 @@ from crescando.errors import (
     TableChangedError,
     TransactionTooLargeError,
 )
-from crescando.protocol.commits import require_writable
-from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.commits import require_writable
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths

@@ -16,7 +16,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.compute.expressions.row_hash import hash_row
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadCancelledError
-from crescando.protocol.requests import MultiPartRead, Request
+from crescando.roles.protocol.requests import MultiPartRead, Request
 from crescando.transactions.interrupts import Finalizer
 
 

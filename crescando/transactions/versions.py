@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from crescando.catalog.pending import is_anticipated
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.layout import TableLayout
 from crescando.transactions.buffer.overlay import Overlay

@@ -28,7 +28,7 @@ from crescando.errors import (
     TableChangedError,
     is_contention,
 )
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.anticipation import Anticipation
 from crescando.transactions.buffer.blind_updates import BlindUpdates

@@ -20,7 +20,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine import preparing
 from crescando.errors import CrescandoError, TableChangedError, TransactionTooLargeError
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.merging.errors import BusyTableError, UnmergeableError
 

@@ -13,7 +13,7 @@ import pytest
 
 from crescando.administration.events import RETAINED_MAX, EventLog, EventStream, Missed, describe_event
 from crescando.errors import ClosedError, CrescandoError
-from crescando.protocol.messages import WatchReply
+from crescando.roles.protocol.messages import WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, EventHistory
 from crescando.routing.control import MessageId
 from crescando.routing.events import Dropped, Ended, Event, EventBody, Joined, TableChanged

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from crescando.administration.queries import AdminQueries
 from crescando.backend.loop_backend import LoopBackend
-from crescando.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
+from crescando.roles.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId
 

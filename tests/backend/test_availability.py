@@ -14,8 +14,8 @@ from crescando.client.futures import workers
 from crescando.client.futures.waiting import OUTAGE_S, TIMEOUT_S_DEFAULT
 from crescando.engine.scan import ScanEngine
 from crescando.errors import DeadlineError, OperationError, PredicateError, ReadLostError, UnknownTableError
-from crescando.protocol.pins import ReleasePin
 from crescando.roles.client import session_writes
+from crescando.roles.protocol.pins import ReleasePin
 from crescando.spec import ClusterSpec
 from crescando.testing.harness.blocking import current_call
 from crescando.testing.harness.loop import client_clock

@@ -10,8 +10,8 @@ import pytest
 from crescando.backend.driver import PendingOperations
 from crescando.client.futures.pending import Pending
 from crescando.errors import OperationError
-from crescando.protocol.requests import MultiPartRead
 from crescando.roles.client.tracking.records import ExecutedBatch
+from crescando.roles.protocol.requests import MultiPartRead
 from crescando.types import Position
 from tests.scale import scaled
 

@@ -30,7 +30,8 @@ from crescando.engine.base import Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.validate import validate_parameters, validate_shape
 from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
-from crescando.protocol.requests import (
+from crescando.roles.client.tracking.reassembly import contents_of
+from crescando.roles.protocol.requests import (
     REQUEST_BYTES_MAX,
     BatchStep,
     Explanation,
@@ -41,7 +42,6 @@ from crescando.protocol.requests import (
     SchemaChanged,
     WriteOutcome,
 )
-from crescando.roles.client.tracking.reassembly import contents_of
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Position, ProcessId, position
 from tests.engine.reports import reports

@@ -17,7 +17,7 @@ from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import LostError, StatementError
 from crescando.expressions.values.columns import column_from_list
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.schema import HashPartition
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend

@@ -21,7 +21,7 @@ from typing import Any
 import crescando
 from crescando.client.table import Table
 from crescando.cluster.embedded import Cluster
-from crescando.protocol.requests import Isolation
+from crescando.roles.protocol.requests import Isolation
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 SCHEMA = TableSchema(

@@ -8,7 +8,7 @@ import pytest
 
 from crescando import agg, col
 from crescando.errors import NoQuorumError, StatementError
-from crescando.protocol.requests import Isolation
+from crescando.roles.protocol.requests import Isolation
 from tests.cluster.stores import COUNTERS, N_COUNTERS, with_counters
 
 LEVELS: tuple[Isolation, ...] = ("basic", "snapshot", "sequential")

@@ -12,7 +12,7 @@ from crescando.administration.api import Administration
 from crescando.administration.moves import Move
 from crescando.cluster.embedded import Cluster
 from crescando.errors import MoveDroppedError, SpecError
-from crescando.protocol.requests import Isolation
+from crescando.roles.protocol.requests import Isolation
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.events import Began, Dropped, Ended, Failed

@@ -27,8 +27,8 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.protocol.loads import ChunkEntry, encode_chunk
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.loads import ChunkEntry, encode_chunk
+from crescando.roles.protocol.requests import Request
 from crescando.routing.control import CloseLoad, CommitLoad, Winner
 from crescando.types import FULL_RING
 from tests.cluster.test_failures import wait_for

@@ -27,9 +27,9 @@ from crescando.errors import (
 )
 from crescando.nodes.clusterfile import NodeEntry
 from crescando.nodes.monitor.health import Health, NodeHealth
-from crescando.protocol import pins as pinned_values
-from crescando.protocol.discovery import ProcessState
-from crescando.protocol.pins import KeepPin
+from crescando.roles.protocol import pins as pinned_values
+from crescando.roles.protocol.discovery import ProcessState
+from crescando.roles.protocol.pins import KeepPin
 from crescando.roles.storage.bulk import paged_read
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, with_counters

@@ -16,8 +16,8 @@ from crescando.engine.kv import KvEngine
 from crescando.errors import PluginError, RemoteProtocolError, SessionRefusedError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.server.lifecycle import make_node
-from crescando.protocol import codec as wire
-from crescando.protocol.messages import Ping
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.messages import Ping
 from crescando.routing.rubberband.config import Rubberband
 from crescando.spec import COMPONENTS, ENGINES, ClusterSpec, SuperTiming
 from crescando.testing.acceptance import check_flights, launched

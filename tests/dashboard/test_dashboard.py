@@ -16,8 +16,8 @@ from crescando.dashboard import server
 from crescando.dashboard.view import view_of
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.nodes.monitor.health import embedded_health
-from crescando.protocol.branches import PreparationProgress
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.roles.protocol.branches import PreparationProgress
+from crescando.roles.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId
 from tests.branches import held

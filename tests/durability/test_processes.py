@@ -12,7 +12,7 @@ import crescando
 from crescando.cli.main import main
 from crescando.durability.directory import locked
 from crescando.nodes.recovery.remote_disk import serve_file
-from crescando.protocol.discovery import ReadFile
+from crescando.roles.protocol.discovery import ReadFile
 from tests.durability import shop, torture
 from tests.nodes.clusters import PATIENCE_S, until
 from tests.nodes.test_recover import crash, diskless

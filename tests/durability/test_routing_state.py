@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import CrescandoError, LoadGoneError, SpecError
-from crescando.protocol.authorization import UNPRIVILEGED
+from crescando.roles.protocol.authorization import UNPRIVILEGED
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
 from crescando.session.store import Session

@@ -21,7 +21,7 @@ from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import Image, TransferChunk, is_segment_engine
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.scan.engine import ScanEngine
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Scope
 from tests.engine.differential import Answer, Layout

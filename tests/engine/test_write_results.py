@@ -13,7 +13,7 @@ import pytest
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import Results
 from crescando.engine.write_results import Count, Rejection, WriteReport, Written, join_written, split_written
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.schema import DataType
 from crescando.types import RING_MAX, KeyRange, ProcessId
 

@@ -14,8 +14,8 @@ from crescando.nodes.monitor.metrics import exposition
 from crescando.nodes.recovery import polling, startup
 from crescando.nodes.recovery.proof import Proof
 from crescando.nodes.server.handover import drain
-from crescando.protocol.discovery import NodeState, Vitals
-from crescando.protocol.migration import TransferPart
+from crescando.roles.protocol.discovery import NodeState, Vitals
+from crescando.roles.protocol.migration import TransferPart
 from crescando.routing.control import SetMinReplicas
 from crescando.testing.harness.disk import SimulatedDisk
 from tests.nodes.simulation import machines

@@ -18,7 +18,7 @@ from crescando.nodes.discovery import NodeReply
 from crescando.nodes.launch import doctor
 from crescando.nodes.launch.doctor import CheckResult, run_checks
 from crescando.nodes.launch.ring_summary import RingSummary
-from crescando.protocol.discovery import NodeStatus, ProcessState
+from crescando.roles.protocol.discovery import NodeStatus, ProcessState
 from tests.nodes.clusters import write_cluster
 
 

@@ -9,7 +9,7 @@ from crescando.nodes import discovery
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.discovery import NodeReply
 from crescando.nodes.monitor import health
-from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
+from crescando.roles.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband

@@ -28,7 +28,7 @@ from crescando.nodes.launch.rolling import RollingRestart
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.nodes.recovery.genesis import founding_genesis
-from crescando.protocol.discovery import NodeStatus, ProcessState, Vitals
+from crescando.roles.protocol.discovery import NodeStatus, ProcessState, Vitals
 from crescando.routing.roster import NodeRecord
 from crescando.routing.store import decode_config
 from crescando.transport.credentials import FileCredentials

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from crescando.compute.statement.shape import Column, Kind, Shape
-from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.routing.control import CreateTable
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING

@@ -10,7 +10,7 @@ import pytest
 from crescando.cluster.remote import STATUS_S, UNRESPONSIVE_S, RemoteCluster
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import REPLY_S
-from crescando.protocol.discovery import NODE, ProcessAddress
+from crescando.roles.protocol.discovery import NODE, ProcessAddress
 from crescando.types import ProcessId
 
 

@@ -18,7 +18,7 @@ from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.nodes.monitor.readiness import member_readiness, router_readiness
 from crescando.nodes.server.handover import handover_moves, holds_last_copy
 from crescando.nodes.server.systemd import notify
-from crescando.protocol.discovery import ProcessState
+from crescando.roles.protocol.discovery import ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband

@@ -19,7 +19,7 @@ from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.credentials import client_credentials
 from crescando.nodes.recovery import coordinator
 from crescando.nodes.recovery.participant import StorageHolding
-from crescando.protocol.discovery import Phase
+from crescando.roles.protocol.discovery import Phase
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.durability.torture import Site

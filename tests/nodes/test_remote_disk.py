@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource
-from crescando.protocol.discovery import FileContent
+from crescando.roles.protocol.discovery import FileContent
 
 CONTENT = FileContent(data=b"rows")
 

@@ -25,7 +25,7 @@ from crescando.cluster.remote import RemoteCluster
 from crescando.engine.base import Results
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.launch.run_directory import find_running, stop_cluster
-from crescando.protocol.messages import ReadBasic
+from crescando.roles.protocol.messages import ReadBasic
 from crescando.session.store import Store
 from crescando.transport.link import SocketChannel
 from crescando.types import ProcessId

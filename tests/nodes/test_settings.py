@@ -31,7 +31,7 @@ from crescando.nodes.discovery import Connections
 from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.health import fetch_health
 from crescando.nodes.server.node import Node
-from crescando.protocol.discovery import NodeStatus
+from crescando.roles.protocol.discovery import NodeStatus
 from crescando.spec import ClientLimits, ClusterSpec, StorageLimits, SuperTiming
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.sockets import SocketTransport

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from crescando.nodes.states import Condition, LifeCycle
-from crescando.protocol.discovery import NodeState
+from crescando.roles.protocol.discovery import NodeState
 
 MANUAL = (Path(__file__).parents[2] / "docs/reference/failures.md").read_text()
 MEMBER = "standby, catching up, serving"

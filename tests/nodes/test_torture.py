@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from crescando.errors import RefusedError
-from crescando.protocol.requests import MultiPartRead, ReadOutcome, WriteOutcome
+from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import SCHEMA
 from crescando.types import Position, instance_of
 from tests.nodes.clusters import PATIENCE_S, free_ports, until

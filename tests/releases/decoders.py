@@ -83,7 +83,7 @@ def _evaluated(file, expression):
 
 def wire_unions():
     """Return the forms in which messages are sent, by a name such as ``wire:client>storage``."""
-    from crescando.protocol.declarations import DEFAULT
+    from crescando.roles.protocol.declarations import DEFAULT
 
     found = {}
     for declaration in DEFAULT:

@@ -12,8 +12,8 @@ from crescando.compute.statement.shape import (
     decode_shapes,
     is_fork,
 )
-from crescando.protocol.commits import CERTIFIED, decode_writes
-from crescando.protocol.loads import ORDERED_CHUNK
+from crescando.roles.protocol.commits import CERTIFIED, decode_writes
+from crescando.roles.protocol.loads import ORDERED_CHUNK
 from crescando.routing.base import Refusal
 from crescando.routing.control import BeginLoad, Publish, ReportDigests, decode_control
 from crescando.routing.ecast.mseq import MSeq

@@ -11,8 +11,8 @@ import numpy as np
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.workers import WorkerPool
 from crescando.engine.scan.engine import ScanEngine
-from crescando.protocol.loads import ChunkData
 from crescando.registry import plugin
+from crescando.roles.protocol.loads import ChunkData
 from crescando.roles.storage.core import Storage
 from crescando.routing import control
 from crescando.routing.ecast.messages import InstanceBatch

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from crescando.compute.statement.shape import Kind, encode_call, encode_parameters, encode_shapes
-from crescando.protocol import codec
+from crescando.roles.protocol import codec
 from crescando.routing.batch import Message, submission
 from crescando.routing.control import encode_message
 from crescando.routing.ecast.messages import InstanceBatch

@@ -21,9 +21,9 @@ from crescando.compute.statement.shape import Apply, Column, Shape, decode_call,
 from crescando.engine.base import Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.validate import terms_of
-from crescando.protocol import codec
-from crescando.protocol.loads import ORDERED_CHUNK, ChunkData, decode_chunk
-from crescando.protocol.messages import Attach
+from crescando.roles.protocol import codec
+from crescando.roles.protocol.loads import ORDERED_CHUNK, ChunkData, decode_chunk
+from crescando.roles.protocol.messages import Attach
 from crescando.roles.storage.core import Storage
 from crescando.routing.base import Refusal
 from crescando.routing.batch import gather

@@ -20,7 +20,7 @@ from crescando.catalog.datatypes.registry import TYPES
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.statement import functions, shape
 from crescando.errors import TypeMismatchError
-from crescando.protocol import codec
+from crescando.roles.protocol import codec
 from crescando.schema import DataType
 from crescando.transport.handshake import PROTOCOL
 from tests.releases import decoders

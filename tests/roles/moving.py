@@ -28,10 +28,10 @@ from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
 from crescando.errors import SpecError
 from crescando.process import Output
-from crescando.protocol import codec as wire
-from crescando.protocol.messages import Attach, Inquire
-from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.messages import Attach, Inquire
+from crescando.roles.protocol.requests import Request
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.base import Refusal

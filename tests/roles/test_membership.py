@@ -8,8 +8,8 @@ import pytest
 
 from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import RemoteProtocolError
-from crescando.protocol.messages import Attach, Explain, Inquire, InquiryReply, Ping, Pong, ReadReplica
 from crescando.roles.membership import ConfigFollower
+from crescando.roles.protocol.messages import Attach, Explain, Inquire, InquiryReply, Ping, Pong, ReadReplica
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.roles.storage.core import Storage
 from crescando.routing.base import NotStable, StableEvent

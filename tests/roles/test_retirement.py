@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.protocol.messages import Retire, RetireRefused
+from crescando.roles.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.rubberband import Join, Leave
 from tests.roles.stage import sent

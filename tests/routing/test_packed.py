@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 
 from crescando.errors import RemoteProtocolError
-from crescando.protocol import codec as wire
-from crescando.protocol.declarations import DEFAULT
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.declarations import DEFAULT
 from crescando.routing import packed
 from crescando.routing.batch import Delivery, Submission, offsets_of, submission_error
 from crescando.routing.ecast.messages import Deliver, DeliverRead, RouteRequest, SnapshotReadRequest
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
-from tests.protocol.test_codec import BALLOT, same
+from tests.roles.protocol.test_codec import BALLOT, same
 from tests.scale import quick_cases, scaled
 
 CLIENT = ProcessId("client", "c1", 2)

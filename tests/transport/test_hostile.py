@@ -22,8 +22,8 @@ from hypothesis import strategies as st
 pytest.importorskip("cryptography")
 
 from crescando.errors import RemoteProtocolError
-from crescando.protocol import codec as wire
-from crescando.protocol.authorization import PERMITS
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.authorization import PERMITS
 from crescando.transport import connection as connections
 from crescando.transport.admission import ConnectionLimiter, HalfOpenLimiter
 from crescando.transport.credentials import FileCredentials

@@ -19,7 +19,7 @@ pytest.importorskip("cryptography")
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.transport import keepalive, sockets
 from crescando.transport.audit import LINES_MAX, Audit
 from crescando.transport.credentials import Credentials, FileCredentials

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.transport.base import MESSAGE_BYTES, size_of
-from tests.protocol.test_codec import MESSAGES
+from tests.roles.protocol.test_codec import MESSAGES
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)

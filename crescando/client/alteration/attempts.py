@@ -49,7 +49,7 @@ from crescando.errors import (
     is_contention,
 )
 from crescando.expressions.expression import Expr
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
 T = TypeVar("T")

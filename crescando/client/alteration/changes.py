@@ -31,7 +31,7 @@ from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.compute.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema, sources_of
 
 

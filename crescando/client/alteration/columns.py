@@ -29,7 +29,7 @@ from crescando.expressions.binder.generated import on_new_row
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, col
 from crescando.expressions.parser import parse_where
-from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 
 

@@ -29,7 +29,7 @@ from crescando.compute.statement.shape import Aggregate, Column, Kind, Shape
 from crescando.errors import ConstraintError, ReadLostError
 from crescando.expressions.expression import Expr, call, col, connect
 from crescando.expressions.values.columns import take
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 
 HASHES_MAX = 1 << 25

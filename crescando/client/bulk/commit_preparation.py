@@ -11,7 +11,7 @@ from crescando.client.execution.preparation import Preparation
 from crescando.client.futures.waiting import Steps
 from crescando.compute.statement.load_steps import REMOVALS
 from crescando.compute.statement.shape import Kind, MergeShape
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 

@@ -25,7 +25,7 @@ from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import CrescandoError
 from crescando.expressions.binder.template import Prepared, Template
 from crescando.expressions.expression import ColumnName
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 
 

@@ -74,7 +74,7 @@ from crescando.errors import (
     RowsRejectedError,
     StatementError,
 )
-from crescando.protocol.requests import (
+from crescando.roles.protocol.requests import (
     LOAD_REPEAT,
     LoadEnd,
     Request,

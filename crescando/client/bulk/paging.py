@@ -24,8 +24,8 @@ from crescando.common.threads import Future
 from crescando.compute.statement.shape import Column, encode_parameters
 from crescando.errors import SnapshotExpiredError
 from crescando.expressions.expression import Expr
-from crescando.protocol.pins import FetchPinned, PinFault, PinnedRows, PinReplicas, PinResponse
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.pins import FetchPinned, PinFault, PinnedRows, PinReplicas, PinResponse
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.types import LoadId
 

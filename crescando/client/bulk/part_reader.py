@@ -34,8 +34,8 @@ from crescando.errors import (
     SnapshotExpiredError,
     StatementError,
 )
-from crescando.protocol.narrowing import widened, widened_bytes
-from crescando.protocol.pins import (
+from crescando.roles.protocol.narrowing import widened, widened_bytes
+from crescando.roles.protocol.pins import (
     FetchPinned,
     PinFault,
     PinnedPart,
@@ -44,7 +44,7 @@ from crescando.protocol.pins import (
     PinTicket,
     RenewPin,
 )
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.types import ProcessId
 
 RETRY_S = 0.05

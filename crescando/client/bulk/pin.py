@@ -42,7 +42,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.expressions.binder.template import Params, Prepared
-from crescando.protocol.pins import (
+from crescando.roles.protocol.pins import (
     LEASE_S_MAX,
     PinCommand,
     PinFault,
@@ -57,7 +57,7 @@ from crescando.protocol.pins import (
     RenewPin,
     parts_of,
 )
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import CustomPartition, TableSchema
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
 

@@ -12,7 +12,7 @@ from crescando.client.futures.pending import Pending
 from crescando.common.threads import Future
 from crescando.engine.table_profiles import TableProfile
 from crescando.errors import StatementError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 _SHARED = frozenset(

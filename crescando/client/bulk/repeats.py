@@ -24,8 +24,8 @@ from crescando.common.logs import get_logger
 from crescando.compute.kernels.strings import mix
 from crescando.engine.row_hashes import hash_columns
 from crescando.errors import JobConflictError, JobDifference, job_label
-from crescando.protocol.loads import RESTORE_JOB
-from crescando.protocol.requests import load_digest
+from crescando.roles.protocol.loads import RESTORE_JOB
+from crescando.roles.protocol.requests import load_digest
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, SESSION_JOBS
 

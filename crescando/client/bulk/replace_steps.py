@@ -11,7 +11,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.errors import LoadConflictError, QueryMemoryError, ReadFailedError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 
 

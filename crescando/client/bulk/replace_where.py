@@ -25,7 +25,7 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr
 from crescando.expressions.parameters import NOW, bindings, fill
 from crescando.expressions.plugin_calls import called_plugin
-from crescando.protocol.requests import load_digest
+from crescando.roles.protocol.requests import load_digest
 from crescando.schema import TableSchema
 from crescando.sql.constant import AssumedUtc
 

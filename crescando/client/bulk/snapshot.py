@@ -17,8 +17,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future, in_one_step
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, StatementError
-from crescando.protocol.pins import CLOSED, PinReplicas
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.pins import CLOSED, PinReplicas
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.types import Position
 

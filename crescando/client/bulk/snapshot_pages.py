@@ -45,8 +45,8 @@ from crescando.errors import (
 from crescando.memory import host_memory
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.protocol.pins import PinHolding, PinnedPart, PinReplicas
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.pins import PinHolding, PinnedPart, PinReplicas
+from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
 PAUSE_S = 2.0

@@ -40,7 +40,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.requests import (
+from crescando.roles.protocol.requests import (
     Request,
     SchemaChanged,
     StagedChunk,

@@ -17,7 +17,7 @@ from crescando.client.bulk.replace_where import ReplaceWhere
 from crescando.client.data.sources import is_generated
 from crescando.compute.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
-from crescando.protocol.requests import DIGEST_BYTES, LoadBegin
+from crescando.roles.protocol.requests import DIGEST_BYTES, LoadBegin
 from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT, LoadId
 

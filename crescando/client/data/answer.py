@@ -20,8 +20,8 @@ from crescando.compute.expressions.python_values import python_values
 from crescando.compute.statement.shape import Column
 from crescando.errors import UnknownColumnError, counted
 from crescando.expressions.values.columns import take
-from crescando.protocol.narrowing import widened
-from crescando.protocol.result_block import ResultPage
+from crescando.roles.protocol.narrowing import widened
+from crescando.roles.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.types import Position
 

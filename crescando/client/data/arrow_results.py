@@ -22,7 +22,7 @@ from crescando.compute.expressions.values import to_column
 from crescando.compute.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.narrowing import widened
+from crescando.roles.protocol.narrowing import widened
 from crescando.schema import DataType
 
 _BATCH_BYTES_MAX = 64 << 20

@@ -15,7 +15,7 @@ from crescando.compute.expressions import wide
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.expressions.unpacked import value_of
 from crescando.compute.statement.shape import Column
-from crescando.protocol.narrowing import widened
+from crescando.roles.protocol.narrowing import widened
 from crescando.schema import DataType
 
 FrameTypes = tuple[DataType | None, ...]

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.narrowing import widened
-from crescando.protocol.result_block import ResultBlock, ResultPage
+from crescando.roles.protocol.narrowing import widened
+from crescando.roles.protocol.result_block import ResultBlock, ResultPage
 from crescando.schema import DataType
 
 Page = tuple[Column, ...]
-"""Columns of equal length, whose arrays may be narrower than their types; see `protocol.narrowing`."""
+"""Columns of equal length, whose arrays may be narrower than their types; see `roles.protocol.narrowing`."""
 
 
 class PagedBlock(ResultBlock):

@@ -15,7 +15,7 @@ from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.narrowing import widened
+from crescando.roles.protocol.narrowing import widened
 from crescando.schema import DataType
 
 _SEPARATE_MAX = 50

@@ -10,7 +10,7 @@ from crescando.client.data.answer import Answer
 from crescando.compute import kernels
 from crescando.compute.expressions.unpacked import decoded
 from crescando.compute.statement.shape import Column
-from crescando.protocol.result_block import ResultBlock, TupleBlock
+from crescando.roles.protocol.result_block import ResultBlock, TupleBlock
 
 
 def stored_columns(answer: Answer, start: int, stop: int | None) -> tuple[Column, ...] | None:

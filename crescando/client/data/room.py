@@ -8,7 +8,7 @@ from crescando.client.data.paged import Page
 from crescando.compute import guard
 from crescando.memory.guard import ClientGuard
 from crescando.memory.pool import POOL
-from crescando.protocol.narrowing import widened_bytes
+from crescando.roles.protocol.narrowing import widened_bytes
 
 _OBJECT_BYTES = 56
 """About the size of a Python number, or of a string without its characters."""

@@ -17,8 +17,8 @@ from crescando.client.locks.table import LockTable
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Shape
 from crescando.engine.table_profiles import TableProfile
-from crescando.protocol.pins import PinCommand, PinReplicas, PinResponse
-from crescando.protocol.requests import Explanation, LoadBegin, Request
+from crescando.roles.protocol.pins import PinCommand, PinReplicas, PinResponse
+from crescando.roles.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, Fence, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from crescando.client.execution.merge import Finish
 from crescando.compute.statement.ranges import merge_neighbours, union
 from crescando.compute.statement.shape import Column, Kind, Row
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.schema import TableSchema
 
 Catalog = Mapping[str, TableSchema]

@@ -18,7 +18,7 @@ from crescando.client.execution.current_values import CurrentValues
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.compute.statement.shape import Column, ColumnRef, Returned, Row
-from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import ColumnDef, TableSchema
 
 

@@ -36,7 +36,7 @@ from crescando.expressions.expression import ColumnName, Expr, Ordering
 from crescando.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import sortable_column
-from crescando.protocol.result_block import FEW_ROWS
+from crescando.roles.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 _BRIEF_SORT_ROWS = 2_048

@@ -66,7 +66,7 @@ from crescando.errors import (
 )
 from crescando.locking.queues import Party as Party
 from crescando.locking.queues import Wait
-from crescando.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
+from crescando.roles.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
 

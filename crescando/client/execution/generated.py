@@ -26,7 +26,7 @@ from crescando.errors import TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.parser import parse_where
 from crescando.expressions.values.columns import null_column
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
 

@@ -21,7 +21,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.compute.statement.partition import position_of, ring_positions, with_positions
 from crescando.compute.statement.ranges import ranges_of_positions
 from crescando.compute.statement.shape import Row
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
 

@@ -44,7 +44,7 @@ from crescando.errors import (
     RefusedError,
     StatementError,
 )
-from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
+from crescando.roles.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.schema import TableSchema
 
 T = TypeVar("T")

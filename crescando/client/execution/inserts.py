@@ -54,7 +54,7 @@ from crescando.expressions.binder.template import ReturnedColumn, bind_returning
 from crescando.expressions.parameters import fit_column
 from crescando.expressions.values.columns import Mask, RowSplit, split_column, take
 from crescando.expressions.values.fitting import fitted_column
-from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
+from crescando.roles.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.sql.column_input import form_of, precision_of
 from crescando.sql.constant import INTEGER_RANGE, is_list, normalise

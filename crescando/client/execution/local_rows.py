@@ -21,8 +21,8 @@ from crescando.compute.expressions.values import normalise_zero, to_column
 from crescando.compute.expressions.wide_scalars import decimal_of
 from crescando.compute.statement.shape import Column, Shape, Term
 from crescando.engine.base import Partials
-from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
-from crescando.protocol.result_block import TupleBlock
+from crescando.roles.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, SinglePageRead
+from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.types import Position
 

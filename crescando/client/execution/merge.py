@@ -21,8 +21,8 @@ from crescando.compute.expressions.aggregate import States, finish
 from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
-from crescando.protocol.result_block import SLICE_ROWS, TupleBlock
+from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
+from crescando.roles.protocol.result_block import SLICE_ROWS, TupleBlock
 from crescando.schema import DataType
 
 T = TypeVar("T")

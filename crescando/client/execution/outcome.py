@@ -18,7 +18,7 @@ from crescando.compute.statement.shape import Column, Returned, Shape
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError, RowsRejectedError
 from crescando.expressions.values.columns import concatenate
-from crescando.protocol.requests import RETURNED_BYTES_MAX, WriteOutcome
+from crescando.roles.protocol.requests import RETURNED_BYTES_MAX, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.types import Position
 

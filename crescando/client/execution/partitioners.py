@@ -11,7 +11,7 @@ from crescando.client.futures.waiting import Steps, wait
 from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Kind, Parameter, Scalar, Shape
 from crescando.errors import DeadlineError, PluginError
 from crescando.expressions.parameters import literal_type
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
 

@@ -11,7 +11,7 @@ import msgspec
 from crescando.common.logs import get_logger
 from crescando.compute.statement.relations import Relation, on_table
 from crescando.compute.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.sql.printer import quoted_name
 from crescando.types import FULL_RING

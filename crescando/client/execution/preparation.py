@@ -18,8 +18,8 @@ from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Kind, MergeShape, encode_parameters
 from crescando.errors import MEMORY_FULL, ClosedError, MemoryFullError, QueryMemoryError
-from crescando.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.branches import BranchReply, EncodedStatement, EndPreparation, Estimate, Prepare
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.types import FULL_RING, ProcessId
 
 REPLY_S = 5.0

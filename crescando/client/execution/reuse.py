@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from crescando.client.execution.direct import DirectScan
 from crescando.client.futures.pending import Pending
 from crescando.compute.statement.shape import JoinShape, Shape, with_options
-from crescando.protocol.requests import ReadOutcome, Request, RequestBatch
+from crescando.roles.protocol.requests import ReadOutcome, Request, RequestBatch
 
 OBSERVED_READS: ContextVar[list[Pending] | None] = ContextVar("observed_reads", default=None)
 """During EXPLAIN ANALYZE, collects the reads of the statement."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from crescando.client.execution.batches import BatchSource, writes_of
 from crescando.compute.statement.shape import Apply, Kind, Shape, Term
 from crescando.expressions.draws import DRAWS
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 _CHANGES = (Kind.UPDATE, Kind.DELETE)

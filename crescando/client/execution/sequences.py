@@ -14,7 +14,7 @@ from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
 from crescando.errors import RefusedError, StatementError
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 
 _POLL_S = 0.02
 

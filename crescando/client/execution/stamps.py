@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 from crescando.compute.statement.shape import JoinShape, Kind
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, Scope
 

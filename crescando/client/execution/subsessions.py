@@ -11,7 +11,7 @@ from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.futures.waiting import DefaultTimeout, Steps
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 
 _CHANGING = frozenset(
     {"add_column", "create_table", "drop_column", "drop_table", "redefine", "rename_column"}

@@ -18,7 +18,7 @@ from crescando.errors import (
     RefusedError,
     TableChangedError,
 )
-from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged
 
 ATTEMPTS = 16
 """Attempts to place the reads of one statement at consecutive positions."""

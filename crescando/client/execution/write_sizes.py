@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from crescando.engine import preparing
 from crescando.engine.table_profiles import TableProfile
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 
 PIPELINED_MAX = 32
 """A session with this many undecided writes that `may_be_large` takes further ones for small, since their

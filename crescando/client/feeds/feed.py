@@ -12,7 +12,7 @@ from crescando.client.feeds.tap import Tap
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.errors import DeadlineError, StatementError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 RETAIN_S_MIN, RETAIN_S_MAX = 1.0, 7 * 86_400.0

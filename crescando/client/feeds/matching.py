@@ -24,7 +24,7 @@ from crescando.compute.expressions.fused import Evaluator
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events, key_numbers
 from crescando.engine.plan import make_plan
 from crescando.expressions.values.columns import take
-from crescando.protocol.requests import ResultBlock, ResultPage
+from crescando.roles.protocol.requests import ResultBlock, ResultPage
 from crescando.schema import TableSchema
 
 PAIRS_MAX = 1 << 20

@@ -24,8 +24,8 @@ from crescando.compute.statement.shape import Column
 from crescando.engine.changes import key_numbers
 from crescando.errors import StatementError
 from crescando.expressions.values.columns import concatenate, take
-from crescando.protocol.feeds import row_layout
-from crescando.protocol.requests import Request, ResultPage
+from crescando.roles.protocol.feeds import row_layout
+from crescando.roles.protocol.requests import Request, ResultPage
 from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 

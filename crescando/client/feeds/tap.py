@@ -30,8 +30,8 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.feeds import FeedCut, encode_cut, row_layout
-from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
+from crescando.roles.protocol.feeds import FeedCut, encode_cut, row_layout
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 

@@ -37,7 +37,7 @@ from crescando.locking.queues import (
     Party,
     Wait,
 )
-from crescando.protocol.commits import HeldLock, lock_stamp
+from crescando.roles.protocol.commits import HeldLock, lock_stamp
 from crescando.types import NO_POSITION
 
 LOCKS_MAX = 100_000

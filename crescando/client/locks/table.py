@@ -50,7 +50,7 @@ from crescando.locking.queues import (
     Wait,
     activity_of,
 )
-from crescando.protocol.branches import WAIT_S, Waiting
+from crescando.roles.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
 
 TICK_S = 0.05

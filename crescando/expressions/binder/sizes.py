@@ -12,7 +12,7 @@ from typing import Any
 
 from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 
 _NUMBER_BYTES = 9
 """The maximum encoded size of a number in an IN list."""

@@ -48,7 +48,7 @@ from crescando.expressions.parameters import (
     fill,
     placeholders,
 )
-from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
+from crescando.roles.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.clock import current_time
 from crescando.types import KeyRange

@@ -29,7 +29,7 @@ from crescando.nodes.credentials import certificate_path
 from crescando.nodes.launch.additions import ROLES
 from crescando.nodes.launch.host_names import checked_host, is_loopback, literal_address
 from crescando.nodes.launch.revocation import ISSUED_FILE
-from crescando.protocol.discovery import NODE
+from crescando.roles.protocol.discovery import NODE
 from crescando.transport.credentials import DENIED_FILE, REVOKED_FILE
 
 HOSTS_ROOT = Path("hosts")

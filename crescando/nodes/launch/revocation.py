@@ -14,7 +14,7 @@ from crescando.certificates import write_private
 from crescando.levels import release_of
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client
-from crescando.protocol.discovery import Revoke, RosterReply, node_of
+from crescando.roles.protocol.discovery import Revoke, RosterReply, node_of
 from crescando.transport.credentials import DENIED_FILE, FileCredentials
 
 ISSUED_FILE = "issued.txt"

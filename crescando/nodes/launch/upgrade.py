@@ -13,7 +13,7 @@ from crescando.nodes.clusterfile import NodeEntry
 from crescando.nodes.discovery import NodeReply, Survey
 from crescando.nodes.launch.rolling import SETTLE_S, RollingRestart, cluster_readiness, wait_for
 from crescando.nodes.monitor.health import Health
-from crescando.protocol.discovery import NodeState
+from crescando.roles.protocol.discovery import NodeState
 from crescando.routing.control import Finalize
 
 

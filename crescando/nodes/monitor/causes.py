@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from crescando.administration.verification import verification_of
 from crescando.nodes.monitor.problems import Problem
-from crescando.protocol.discovery import NodeState, NodeStatus
+from crescando.roles.protocol.discovery import NodeState, NodeStatus
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.transport.identity import EXPIRY_S

@@ -15,7 +15,7 @@ from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.metrics import Family, exposition
-from crescando.protocol.discovery import NodeStatus
+from crescando.roles.protocol.discovery import NodeStatus
 from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread
 

@@ -19,7 +19,7 @@ from crescando.nodes.discovery import Connections, NodeReply, survey
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.nodes.monitor.versions import Versions
-from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
+from crescando.roles.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.roster import Roster, newest
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config, user_tables

@@ -13,8 +13,8 @@ from crescando.composition.hosting import HostedProcess, Processes
 from crescando.consensus.base import ReadRounds, Reconfiguration
 from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, release_of
 from crescando.process import ProcessCore
-from crescando.protocol.branches import PreparationProgress
-from crescando.protocol.discovery import ClientVersion, NodeStatus, ProcessAddress, ProcessState
+from crescando.roles.protocol.branches import PreparationProgress
+from crescando.roles.protocol.discovery import ClientVersion, NodeStatus, ProcessAddress, ProcessState
 from crescando.roles.storage.core import Storage
 from crescando.routing.ecast.router import Router
 from crescando.types import NO_POSITION, ProcessId

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.administration.status import changes_of, replication_of
 from crescando.administration.verification import verification_of
-from crescando.protocol.discovery import NodeState, NodeStatus, ProcessState
+from crescando.roles.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import decode_config, user_tables
 from crescando.types import FULL_RING

@@ -14,7 +14,7 @@ from typing import Literal
 
 from crescando.administration.status import changes_of, describe_data, healing_obstacle
 from crescando.nodes.clusterfile import NodeEntry
-from crescando.protocol.discovery import NodeStatus
+from crescando.roles.protocol.discovery import NodeStatus
 from crescando.routing.store import ReplicaSet, StoreConfig
 from crescando.types import ProcessId
 

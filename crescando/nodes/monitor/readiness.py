@@ -17,7 +17,7 @@ from crescando.consensus.multipaxos.replica import Replica
 from crescando.nodes.monitor.inspection import is_standby_router, lead_of
 from crescando.nodes.states import Condition
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import NodeState
+from crescando.roles.protocol.discovery import NodeState
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crescando.protocol.branches import PreparationProgress
-from crescando.protocol.discovery import ProcessState
+from crescando.roles.protocol.branches import PreparationProgress
+from crescando.roles.protocol.discovery import ProcessState
 
 
 def being_prepared(processes: Iterable[ProcessState]) -> list[PreparationProgress]:

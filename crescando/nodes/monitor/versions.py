@@ -9,7 +9,7 @@ from typing import Any
 
 from crescando.levels import release_of
 from crescando.nodes.monitor.problems import Problem
-from crescando.protocol.discovery import NodeStatus
+from crescando.roles.protocol.discovery import NodeStatus
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from crescando.compute.warming import is_loading
 from crescando.durability.directory import DataDirectory
 from crescando.durability.node_disk import NodeDisk
 from crescando.process import ProcessCore, Usage
-from crescando.protocol.discovery import Vitals
+from crescando.roles.protocol.discovery import Vitals
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router

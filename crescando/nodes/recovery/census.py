@@ -19,8 +19,8 @@ from msgspec.structs import asdict, replace
 from crescando.levels import FIRST_LEVEL, node_refusal
 from crescando.nodes.recovery.evidence import Evidence, Running, layouts_of
 from crescando.nodes.recovery.genesis import UNSET, renewed, resolved
-from crescando.protocol.discovery import Layout, NodeStatus, Phase, Startup
-from crescando.protocol.findings import Findings
+from crescando.roles.protocol.discovery import Layout, NodeStatus, Phase, Startup
+from crescando.roles.protocol.findings import Findings
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order, newest
 from crescando.routing.store import decode_config
 from crescando.types import ProcessId

@@ -26,8 +26,8 @@ from crescando.nodes.recovery.evidence import Evidence, Running
 from crescando.nodes.recovery.genesis import founding_genesis, renewed, resumed_genesis
 from crescando.nodes.recovery.participant import RecoveryPlan, StorageHolding
 from crescando.nodes.recovery.verdict import Action, decide
-from crescando.protocol.discovery import NodeStatus, Phase, Recover, Recovering, node_of
-from crescando.protocol.findings import Findings
+from crescando.roles.protocol.discovery import NodeStatus, Phase, Recover, Recovering, node_of
+from crescando.roles.protocol.findings import Findings
 from crescando.routing.roster import Roster
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported

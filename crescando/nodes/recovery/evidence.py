@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from crescando.protocol.discovery import Layout, Startup
-from crescando.protocol.findings import Findings
+from crescando.roles.protocol.discovery import Layout, Startup
+from crescando.roles.protocol.findings import Findings
 from crescando.routing.roster import NodeRecord, Roster
 from crescando.types import ProcessId
 

@@ -33,8 +33,8 @@ from crescando.nodes.recovery.polling import ABSENCE_S, POLL_S, Poller
 from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource
 from crescando.nodes.recovery.verdict import Action, Verdict, decide
 from crescando.nodes.states import LifeCycle
-from crescando.protocol.discovery import Phase, Startup
-from crescando.protocol.findings import Findings, node_of_directory
+from crescando.roles.protocol.discovery import Phase, Startup
+from crescando.roles.protocol.findings import Findings, node_of_directory
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config
 

@@ -30,7 +30,7 @@ from crescando.nodes.discovery import NodeClient
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart
 from crescando.nodes.recovery.remote_disk import RemoteSource, serve_file
-from crescando.protocol.discovery import FileContent, Phase, ReadFile, Recover, Recovering
+from crescando.roles.protocol.discovery import FileContent, Phase, ReadFile, Recover, Recovering
 from crescando.roles.storage.core import Storage
 from crescando.routing.store import decode_config
 from crescando.types import KeyRange, ProcessId, Scope

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.census import Census
-from crescando.protocol.discovery import Phase, Startup, StartupRequest, node_of
+from crescando.roles.protocol.discovery import Phase, Startup, StartupRequest, node_of
 from crescando.routing.roster import Applicant, location_of
 
 POLL_S = 0.2

@@ -18,8 +18,8 @@ from functools import cached_property
 from typing import Literal, NamedTuple
 
 from crescando.nodes.recovery.evidence import Evidence, layouts_of
-from crescando.protocol.discovery import Layout, Startup
-from crescando.protocol.findings import Findings, LogEnd, Part, Replica, node_of_directory
+from crescando.roles.protocol.discovery import Layout, Startup
+from crescando.roles.protocol.findings import Findings, LogEnd, Part, Replica, node_of_directory
 from crescando.routing.roster import name_order
 from crescando.types import instance_of
 

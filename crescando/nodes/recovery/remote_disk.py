@@ -9,7 +9,7 @@ from contextlib import suppress
 from crescando.durability.disk import Disk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import REPLY_S, NodeClient
-from crescando.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of
+from crescando.roles.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of
 
 CHUNK_BYTES = 512 << 10
 TRIES, PAUSE_S = 5, 0.1

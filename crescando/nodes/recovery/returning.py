@@ -18,7 +18,7 @@ from crescando.durability.former_files import FormerFiles
 from crescando.durability.node_disk import NodeDisk
 from crescando.levels import level_of
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart
-from crescando.protocol.discovery import Startup
+from crescando.roles.protocol.discovery import Startup
 from crescando.routing.store import StoreConfig
 from crescando.types import instance_of
 

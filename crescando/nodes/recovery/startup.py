@@ -33,7 +33,7 @@ from crescando.nodes.recovery.remote_disk import PeerLostError, serve_file
 from crescando.nodes.recovery.returning import Returning
 from crescando.nodes.recovery.verdict import Action, Verdict, decide
 from crescando.nodes.states import LifeCycle
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.discovery import (
     Enrol,
     FileContent,
     NodeStatus,

@@ -19,8 +19,8 @@ from enum import Enum, auto
 from crescando.administration.status import describe_data
 from crescando.nodes.recovery.evidence import Evidence, Running
 from crescando.nodes.recovery.proof import Doubt, Proof
-from crescando.protocol.discovery import Startup
-from crescando.protocol.findings import Findings, Part
+from crescando.roles.protocol.discovery import Startup
+from crescando.roles.protocol.findings import Findings, Part
 from crescando.routing.roster import name_order
 from crescando.routing.store import ReplicaSet
 

@@ -17,8 +17,8 @@ from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
 from crescando.nodes.client_limits import changed_limits
 from crescando.nodes.monitor.inspection import describe_processes
-from crescando.protocol import codec as wire
-from crescando.protocol.discovery import (
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.discovery import (
     NODE,
     ChangeRouters,
     DiscoveryServer,

@@ -19,9 +19,9 @@ from collections.abc import Iterator, Set
 from crescando.common.logs import get_logger
 from crescando.composition.hosting import HostedProcess
 from crescando.nodes.discovery import NodeClient
-from crescando.protocol.discovery import NodeState, node_of
 from crescando.roles import drain as draining
 from crescando.roles.membership import submit_config
+from crescando.roles.protocol.discovery import NodeState, node_of
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.rubberband.config import Rubberband

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- The node listens and answers discovery requests (`protocol.discovery`) before its process starts.
+- The node listens and answers discovery requests (`roles.protocol.discovery`) before its process starts.
 - Incarnation 1 begins a start of the cluster. Any later one is granted by the leader (`recovery.startup`).
 - Founding routers wait for each other, and founding supervisors for the processes they monitor, so that a
   process that is still starting is not declared failed.
@@ -64,7 +64,7 @@ from crescando.nodes.server.handover import GRACE_S, Handover, drain
 from crescando.nodes.server.registrar import Registrar
 from crescando.nodes.states import Condition, LifeCycle
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.discovery import (
     NO_LEADER,
     NODE,
     ChangeRouters,
@@ -82,7 +82,7 @@ from crescando.protocol.discovery import (
     StartupRequest,
     node_of,
 )
-from crescando.protocol.findings import LogEnd
+from crescando.roles.protocol.findings import LogEnd
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router

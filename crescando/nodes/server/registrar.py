@@ -13,7 +13,7 @@ from crescando.levels import level_of, node_refusal
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import Genesis
 from crescando.process import Output
-from crescando.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
+from crescando.roles.protocol.discovery import NO_LEADER, Enrol, Layout, RemoveNode
 from crescando.routing.base import Refusal
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import LearnedBatch, MessageRun

@@ -15,7 +15,6 @@ from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.template import PLANS_MAX, Params
-from crescando.protocol.requests import ReadOutcome
 from crescando.query.cut.batches import BoundRead, direct_form
 from crescando.query.cut.constant_calls import ConstantCalls
 from crescando.query.cut.cutter import Conditions
@@ -35,6 +34,7 @@ from crescando.query.execute.select import AnalyticPlan
 from crescando.query.logical import plan, walk
 from crescando.query.rewrite.rules import Rewritten, simplified
 from crescando.query.typer import Typing
+from crescando.roles.protocol.requests import ReadOutcome
 from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.constant import Numeral
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from crescando.client.execution.locks import interruptibly, table_of
 from crescando.errors import RefusedError, StatementError, is_contention
-from crescando.protocol.commits import require_writable
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.commits import require_writable
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -9,8 +9,8 @@ from crescando.client.futures.waiting import block_all
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
-from crescando.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.sql.tree import Node
 from crescando.types import ProcessId
 

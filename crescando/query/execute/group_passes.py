@@ -24,7 +24,7 @@ from crescando.engine.base import Partials
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
 from crescando.errors import QueryMemoryError
 from crescando.memory.pool import POOL
-from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ReadOutcome, Request
+from crescando.roles.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 

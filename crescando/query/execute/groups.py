@@ -31,13 +31,13 @@ from crescando.expressions.expression import (
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
 from crescando.memory.pool import POOL, SMALL_BYTES
-from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultPage
-from crescando.protocol.result_block import TupleBlock
 from crescando.query.execute.late_sort_keys import sort_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
 from crescando.query.logical.tie_breakers import is_costly_key
+from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultPage
+from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DataType
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"

@@ -17,9 +17,9 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
 from crescando.client.execution.merge import Finish, Resent
 from crescando.expressions.expression import ColumnName, Expr, ResolvedColumn, with_columns
-from crescando.protocol.requests import ReadOutcome
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
+from crescando.roles.protocol.requests import ReadOutcome
 
 
 class LateOutputs:

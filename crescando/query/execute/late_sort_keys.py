@@ -13,8 +13,8 @@ from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Call, ColumnName, Expr, Literal
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import sortable_column
-from crescando.protocol.requests import ReadOutcome
 from crescando.query.logical.tie_breakers import is_costly_key
+from crescando.roles.protocol.requests import ReadOutcome
 from crescando.schema import DataType
 
 _ROWS_MIN = 16

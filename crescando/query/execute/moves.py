@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from crescando.client.futures.pending import Pending
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.requests import ReadOutcome
+from crescando.roles.protocol.requests import ReadOutcome
 
 
 @dataclass(slots=True)

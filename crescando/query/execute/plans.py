@@ -25,9 +25,9 @@ from crescando.expressions.binder.normalize import Uncacheable
 from crescando.expressions.binder.template import Params, Prepared, Template
 from crescando.expressions.expression import Expr, Literal, Placeholder
 from crescando.expressions.parameters import NOW, bindings
-from crescando.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.query.execute.query_handle import is_large
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.requests import Explanations, ReadOutcome, Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.clock import current_time
 from crescando.sql.tree import Parsed

@@ -15,7 +15,7 @@ from crescando.common.threads import Future
 from crescando.engine.budget import INLINE
 from crescando.errors import ReadCancelledError
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import ReadOutcome
+from crescando.roles.protocol.requests import ReadOutcome
 from crescando.sql.clock import carried
 
 INLINE_ROWS_MAX = 8_192

@@ -38,7 +38,6 @@ from crescando.expressions.expression import (
     conjuncts,
 )
 from crescando.expressions.parameters import placeholders
-from crescando.protocol.requests import Request
 from crescando.query.bind.binder import bind
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
@@ -63,6 +62,7 @@ from crescando.query.logical.building import relation_names
 from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.logical.plan import Query
 from crescando.query.rewrite.single_evaluation import evaluate_once
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
 from crescando.sql.information_schema import is_system_table

@@ -28,8 +28,8 @@ from crescando.errors import (
     StatementError,
     TableChangedError,
 )
-from crescando.protocol.requests import MultiPartRead, Request, SchemaChanged
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.requests import MultiPartRead, Request, SchemaChanged
 from crescando.schema import TableSchema
 
 if TYPE_CHECKING:

@@ -12,7 +12,6 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.errors import NotSupportedError
 from crescando.expressions.binder.template import Params
-from crescando.protocol.commits import require_writable
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
@@ -24,6 +23,7 @@ from crescando.query.logical.given_rows import materialized
 from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
+from crescando.roles.protocol.commits import require_writable
 from crescando.sql.tree import LockStrength
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.outcome import WriteResult
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.statement.shape import Column
-from crescando.protocol.result_block import EmptyRowBlock, ResultPage
+from crescando.roles.protocol.result_block import EmptyRowBlock, ResultPage
 from crescando.sql.postgres.statements import Translated
 
 

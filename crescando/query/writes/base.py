@@ -29,7 +29,6 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.coercion import coerced
 from crescando.expressions.values.columns import null_column
-from crescando.protocol.requests import Request
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.execute.plans import (
     ParamValues,
@@ -49,6 +48,7 @@ from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK

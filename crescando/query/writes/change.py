@@ -15,7 +15,6 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.expressions.binder.template import Params, Template
-from crescando.protocol.requests import Request
 from crescando.query.execute.plans import (
     ParamValues,
     PlanContext,
@@ -28,6 +27,7 @@ from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot, run_staged
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
+from crescando.roles.protocol.requests import Request
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.layout import layout_of
 from crescando.transactions.merging.errors import UnmergeableError, declining

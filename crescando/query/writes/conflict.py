@@ -33,9 +33,9 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.functions import all_of, any_of
 from crescando.expressions.values.columns import null_column, take
-from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.writes.listed_rows import ListedRows
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import Constant, normalise
 from crescando.types import HIDDEN

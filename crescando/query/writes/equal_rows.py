@@ -16,7 +16,6 @@ from crescando.client.execution.handles import read_together
 from crescando.client.futures.waiting import Steps, wait
 from crescando.common.logs import get_logger
 from crescando.expressions.draws import DRAWS, has_draws
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
@@ -24,6 +23,7 @@ from crescando.query.logical.writes import Change
 from crescando.query.writes.change import UpdateOrDelete
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS
 from crescando.query.writes.table_lock import locked_for_write
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.repeated_rows import find_repeats, numbered
 from crescando.transactions.dispatcher import TransactionDispatcher

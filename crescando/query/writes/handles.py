@@ -31,7 +31,7 @@ from crescando.errors import (
     ReadCancelledError,
     ReadFailedError,
 )
-from crescando.protocol.requests import WriteOutcome
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 

@@ -43,7 +43,6 @@ from crescando.expressions.parameters import NOW
 from crescando.expressions.values.coercion import coerced_column
 from crescando.expressions.values.columns import column_from_list, concatenate, null_column
 from crescando.expressions.values.fitting import fitted_column
-from crescando.protocol.requests import Arbiters, Request
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import writes
@@ -58,6 +57,7 @@ from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
+from crescando.roles.protocol.requests import Arbiters, Request
 from crescando.sql.clock import current_time
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher

@@ -16,10 +16,10 @@ from crescando.errors import (
     TransactionTooLargeError,
 )
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.commits import require_writable
 from crescando.query.execute.running import StatementRun
 from crescando.query.writes.staged import large_change
 from crescando.query.writes.table_lock import exclude_writers
+from crescando.roles.protocol.commits import require_writable
 from crescando.schema import TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher

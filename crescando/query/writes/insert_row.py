@@ -29,9 +29,9 @@ from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Literal, Placeholder
 from crescando.expressions.parameters import Rebind
 from crescando.expressions.values.coercion import coerced
-from crescando.protocol.requests import Request
 from crescando.query.execute.plans import ParamValues, constant
 from crescando.query.logical.writes import DEFAULT
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.constant import AssumedUtc, normalise, to_stored
 

@@ -29,7 +29,6 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName, Expr
 from crescando.expressions.plugin_calls import called_plugin
 from crescando.expressions.values.columns import null_column, take
-from crescando.protocol.requests import Request
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder, indented
 from crescando.query.execute.running import StatementRun
@@ -50,6 +49,7 @@ from crescando.query.writes.staged import facts_of, matches_many, run_staged
 from crescando.query.writes.subqueries import Subqueries, subquery_keys
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.roles.protocol.requests import Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.dispatcher import TransactionDispatcher

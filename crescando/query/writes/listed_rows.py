@@ -22,7 +22,7 @@ from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.generated import with_generated_assignments
 from crescando.expressions.binder.sizes import checked_size
 from crescando.expressions.values.columns import take
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately, occurrences
 from crescando.transactions.buffer.layout import TableLayout, condition, shifted

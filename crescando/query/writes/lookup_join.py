@@ -30,7 +30,6 @@ from crescando.expressions.binder.template import Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Call, Expr, Literal
 from crescando.expressions.plugin_calls import called_plugin
-from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.cut import plan_part
 from crescando.query.execute.plans import RequestBuilder
 from crescando.query.execute.running import StatementRun
@@ -41,6 +40,7 @@ from crescando.query.writes.joined_input import as_stored
 from crescando.query.writes.listed_rows import ListedRows, row_hashes
 from crescando.query.writes.staged import QueriedWrite, large_change, other_tables
 from crescando.query.writes.terms import RequestTerms
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.transactions import write_paths
 from crescando.transactions.atomic.guarded import Guard, guarded_write

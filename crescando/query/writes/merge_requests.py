@@ -27,7 +27,6 @@ from crescando.expressions.binder.template import Params, Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import ColumnName, Expr, connect
 from crescando.expressions.values.columns import take
-from crescando.protocol.requests import Request, WriteOutcome
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.execute.running import StatementRun
@@ -43,6 +42,7 @@ from crescando.query.writes.listed_rows import ListedRows, row_hashes
 from crescando.query.writes.merge_input import MergeInput, MergePage
 from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, with_time
 from crescando.query.writes.merge_returning import MergeResult
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.sql.tree import LockStrength
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.write_paths import LargeWriteError

@@ -22,12 +22,12 @@ from crescando.client.execution.handles import read_together
 from crescando.client.futures.waiting import wait
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.expressions.binder.template import Params
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.query import LockingQuery
+from crescando.roles.protocol.requests import ReadOutcome, Request
 
 Plans = Sequence[SqlPlan]
 

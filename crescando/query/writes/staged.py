@@ -29,7 +29,6 @@ from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.values.columns import concatenate, take
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import Request
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder
@@ -41,6 +40,7 @@ from crescando.query.logical.writes import Change
 from crescando.query.writes.join_keys import key_values
 from crescando.query.writes.joined_input import JoinedInput, selecting_columns
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
 from crescando.transactions import write_paths

@@ -27,7 +27,16 @@ import msgspec
 
 from crescando.errors import LoadLostError, RefusedError, refusal_error
 from crescando.process import earliest
-from crescando.protocol.loads import (
+from crescando.roles.client.reads.config_cache import ConfigCache
+from crescando.roles.client.tracking.records import (
+    ClientEvent,
+    Completion,
+    ExecutedBatch,
+    TokenBatch,
+    TokenRequest,
+)
+from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.loads import (
     HOLDERS_MAX,
     ChunkAck,
     ChunkData,
@@ -38,16 +47,7 @@ from crescando.protocol.loads import (
     StagingRequest,
     encode_chunk,
 )
-from crescando.protocol.requests import LoadEnd, Request, StagedChunk
-from crescando.roles.client.reads.config_cache import ConfigCache
-from crescando.roles.client.tracking.records import (
-    ClientEvent,
-    Completion,
-    ExecutedBatch,
-    TokenBatch,
-    TokenRequest,
-)
-from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.requests import LoadEnd, Request, StagedChunk
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
 from crescando.routing.control import CommitLoad, LoadMessage, PublishLoad, SealLoad, Winner, encode_message

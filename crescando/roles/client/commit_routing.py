@@ -10,8 +10,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from crescando.compute.statement.shape import Aggregate, Kind, Parameter, Shape
-from crescando.protocol.commits import decode_certificate, encode_certificate
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.commits import decode_certificate, encode_certificate
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.routing.base import Config
 from crescando.routing.batch import spanning
 from crescando.routing.tables import TableConfig

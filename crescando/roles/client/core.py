@@ -51,23 +51,6 @@ from crescando.errors import (
 )
 from crescando.locking.messages import LockReplies
 from crescando.process import Output, earliest
-from crescando.protocol.branches import LongTables
-from crescando.protocol.commits import CONFLICT
-from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import ChunkAck, FetchChunk, StagingReply
-from crescando.protocol.messages import (
-    PINNED_NUMBERS,
-    Attach,
-    BasicRefused,
-    InquiryReply,
-    OutcomesAck,
-    PageCredit,
-    Ping,
-    PinReply,
-    Pong,
-    is_long,
-)
-from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.roles.client.chunk_upload import ChunkUploader
 from crescando.roles.client.commit_routing import routed_by_write, routed_table
 from crescando.roles.client.config_requests import PendingConfigs
@@ -94,6 +77,23 @@ from crescando.roles.client.tracking.records import (
     TokenBatch,
 )
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.branches import LongTables
+from crescando.roles.protocol.commits import CONFLICT
+from crescando.roles.protocol.feeds import Changed
+from crescando.roles.protocol.loads import ChunkAck, FetchChunk, StagingReply
+from crescando.roles.protocol.messages import (
+    PINNED_NUMBERS,
+    Attach,
+    BasicRefused,
+    InquiryReply,
+    OutcomesAck,
+    PageCredit,
+    Ping,
+    PinReply,
+    Pong,
+    is_long,
+)
+from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Message, submission
 from crescando.routing.ecast.messages import (

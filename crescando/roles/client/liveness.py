@@ -14,7 +14,7 @@ from typing import Literal
 
 from crescando.common.timers import CheckTimer
 from crescando.errors import NoQuorumError
-from crescando.protocol.messages import Ping
+from crescando.roles.protocol.messages import Ping
 from crescando.types import ProcessId
 
 

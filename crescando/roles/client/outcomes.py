@@ -12,13 +12,13 @@ from typing import Any
 
 from crescando.common.scopes import subtract
 from crescando.process import earliest
-from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.types import KeyRange, ProcessId
 
 ACK_STEP = 256

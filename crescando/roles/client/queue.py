@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Set
 
-from crescando.protocol.requests import Request
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
 from crescando.roles.client.tracking.payload import Encodings, SubmissionBuilder, first_table
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
+from crescando.roles.protocol.requests import Request
 
 
 class RequestQueue:

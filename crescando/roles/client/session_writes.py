@@ -23,8 +23,8 @@ from crescando.common.scopes import common
 from crescando.compute.statement.relations import Relation, Stored, split_id
 from crescando.compute.statement.shape import JoinShape, Kind, Shape
 from crescando.engine.join_plan import columns_in
-from crescando.protocol.requests import Request
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
+from crescando.roles.protocol.requests import Request
 from crescando.routing import control
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Scope

@@ -11,11 +11,11 @@ from typing import Any
 
 from crescando.engine.write_results import Written
 from crescando.errors import ConflictError, CountUnknownError, NoQuorumError, OperationError, RefusedError
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import ReadInterruptedError, Request
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import ReadInterruptedError, Request
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.ecast.messages import RouterWelcome
 from crescando.types import ProcessId

@@ -43,8 +43,8 @@ from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError
 from crescando.process import earliest
-from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
+from crescando.roles.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.storage.lock_history import LockHistory
 from crescando.roles.storage.pending_commits import Footprint, PendingCommit, is_read
 from crescando.roles.storage.reporting import Reporter

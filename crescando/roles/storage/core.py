@@ -26,11 +26,13 @@ from crescando.catalog.differences import changes
 from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.process import Output, Usage, earliest
-from crescando.protocol.branches import EndPreparation, Estimate, LongTables, Prepare, Waiting
-from crescando.protocol.commits import CommitCertificate
-from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
-from crescando.protocol.messages import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.membership import ConfigFollower, Retirement, submit_config
+from crescando.roles.protocol.branches import EndPreparation, Estimate, LongTables, Prepare, Waiting
+from crescando.roles.protocol.commits import CommitCertificate
+from crescando.roles.protocol.feeds import Changed
+from crescando.roles.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
+from crescando.roles.protocol.messages import (
     SIZE_RANGES_MAX,
     Attach,
     CancelReads,
@@ -49,18 +51,16 @@ from crescando.protocol.messages import (
     SizeReply,
     SizeRequest,
 )
-from crescando.protocol.migration import (
+from crescando.roles.protocol.migration import (
     FetchParts,
     ProgressRequest,
     TransferHeader,
     TransferPart,
     TransferUnknown,
 )
-from crescando.protocol.requests import Explanation
-from crescando.protocol.samples import SampleRequest
-from crescando.protocol.vacuum import VacuumRequest
-from crescando.roles.limits import StorageLimits
-from crescando.roles.membership import ConfigFollower, Retirement, submit_config
+from crescando.roles.protocol.requests import Explanation
+from crescando.roles.protocol.samples import SampleRequest
+from crescando.roles.protocol.vacuum import VacuumRequest
 from crescando.roles.storage.activity import Activity
 from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_worker import TableChange, TransferWorker

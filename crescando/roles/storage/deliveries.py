@@ -30,16 +30,16 @@ from crescando.compute.statement.shape import (
     decode_shapes,
 )
 from crescando.engine.base import Failed
-from crescando.protocol.commits import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.commits import (
     CERTIFIED,
     CommitCertificate,
     decode_certificate,
     needs_commit,
     unwritable,
 )
-from crescando.protocol.feeds import CUT, decode_cut
-from crescando.protocol.loads import ORDERED_CHUNK, ChunkEntry, decode_chunk
-from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.feeds import CUT, decode_cut
+from crescando.roles.protocol.loads import ORDERED_CHUNK, ChunkEntry, decode_chunk
 from crescando.roles.storage.bulk.migration_worker import Barrier
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.certification import is_commit

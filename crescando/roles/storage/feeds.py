@@ -20,8 +20,8 @@ from crescando.catalog.hidden import without_hidden_columns
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
-from crescando.protocol.feeds import FeedCut, row_layout
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.feeds import FeedCut, row_layout
 from crescando.roles.storage.change_log import ChangeLog, Floors
 from crescando.routing.control import Follow
 from crescando.schema import DataType, TableSchema

@@ -29,8 +29,8 @@ import numpy as np
 
 from crescando.engine.base import Partials, Results, Rows
 from crescando.process import earliest
-from crescando.protocol.messages import PINNED_NUMBERS, BasicRefused, ReadBasic
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import PINNED_NUMBERS, BasicRefused, ReadBasic
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused
 from crescando.routing.store import StoreConfig

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
 from crescando.common.scopes import common, subtract
-from crescando.protocol.commits import HeldLock, conflicting_stamps
+from crescando.roles.protocol.commits import HeldLock, conflicting_stamps
 from crescando.roles.storage.pending_commits import PendingCommit
 from crescando.types import NO_POSITION, ProcessId, Scope
 

@@ -17,7 +17,7 @@ from collections.abc import Container
 import msgspec
 
 from crescando.engine.base import Failed, Partials, Results, Rows
-from crescando.protocol.messages import is_long
+from crescando.roles.protocol.messages import is_long
 
 PAGES_IN_FLIGHT_MAX = 4
 """Limit on unacknowledged pages per client. It processes one while the others are in transit."""

@@ -27,8 +27,8 @@ from crescando.compute.statement.operations import Operations
 from crescando.compute.statement.shape import Kind
 from crescando.engine.base import Failed
 from crescando.engine.write_results import Written, split_written
-from crescando.protocol.messages import Inquire, InquiryReply, Queued
-from crescando.protocol.requests import RETURNED_BYTES_MAX
+from crescando.roles.protocol.messages import Inquire, InquiryReply, Queued
+from crescando.roles.protocol.requests import RETURNED_BYTES_MAX
 from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.types import FULL_RING, ProcessId, Scope
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.shape import Kind, Operation, Shape
-from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
 from crescando.types import KeyRange, ProcessId, Scope
 
 Footprint = list[tuple[int, KeyRange]]

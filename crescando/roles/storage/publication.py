@@ -17,7 +17,7 @@ import msgspec
 from crescando.compute.statement.shape import Kind, Operation, decode_parameters, decode_row, is_fork
 from crescando.engine.validate import StaleShape, validate_fork, validate_parameters, validate_shape
 from crescando.errors import StatementError
-from crescando.protocol.commits import decode_writes
+from crescando.roles.protocol.commits import decode_writes
 from crescando.roles.storage.scheduler.decoding import ShapeCache
 from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog

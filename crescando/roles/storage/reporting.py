@@ -13,9 +13,9 @@ import msgspec
 
 from crescando.engine.base import Failed, Results
 from crescando.engine.write_results import Written
-from crescando.protocol.messages import Attach, Inquire, OutcomesAck, PageCredit
-from crescando.protocol.migration import RetainedOutcomes
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import Attach, Inquire, OutcomesAck, PageCredit
+from crescando.roles.protocol.migration import RetainedOutcomes
 from crescando.roles.storage.outbox import ResultOutbox, n_outcomes, numbers_of
 from crescando.roles.storage.outcome_cache import SLICE, SLICE_BYTES, OutcomeCache, OutcomeCaches
 from crescando.types import ProcessId, Scope

@@ -8,7 +8,7 @@ import numpy as np
 
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import Engine
-from crescando.protocol.samples import SampleReply, SampleRequest
+from crescando.roles.protocol.samples import SampleReply, SampleRequest
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.schema import DataType
 from crescando.types import ProcessId

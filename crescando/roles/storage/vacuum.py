@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import cast
 
 from crescando.engine.base import Engine, ReclaimingEngine, VacuumingEngine
-from crescando.protocol.vacuum import VacuumReply, VacuumRequest
+from crescando.roles.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.roles.storage.persistence import Persistence
 from crescando.types import ProcessId

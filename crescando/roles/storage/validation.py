@@ -19,7 +19,7 @@ from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Engine, Failed, Results
 from crescando.engine.preparing import Statement, can_prepare
-from crescando.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
+from crescando.roles.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
 from crescando.roles.storage.pending_commits import PendingCommit, WrittenRanges, is_read
 from crescando.roles.storage.speculation import REJECTED, SpeculativeCommit, decide_run, vote_on_run
 from crescando.routing.control import CommitVote, RunVote

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from crescando.errors import SpecError
-from crescando.protocol.messages import SizeReply, SizeRequest
+from crescando.roles.protocol.messages import SizeReply, SizeRequest
 from crescando.routing.base import Config
 from crescando.routing.control import Reconfigure
 from crescando.types import KeyRange, ProcessId

@@ -19,8 +19,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from crescando.process import Output, Usage, earliest
-from crescando.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
+from crescando.roles.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
 from crescando.roles.supervisor.balancing import Balancer, Balancing, BalancingPolicy
 from crescando.roles.supervisor.detector import FailureDetector
 from crescando.roles.supervisor.detector import SuperTiming as SuperTiming

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from crescando.protocol.messages import Watch, WatchReply
+from crescando.roles.protocol.messages import Watch, WatchReply
 from crescando.routing.events import Event, EventBody
 from crescando.types import NO_POSITION, ProcessId
 

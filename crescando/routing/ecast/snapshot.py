@@ -57,7 +57,7 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     written: int = 0
     """The last instance that may have changed rows; only the router of a node tracks it."""
     has_moved: bool = True
-    """As in `protocol.discovery.Layout`; likewise."""
+    """As in `roles.protocol.discovery.Layout`; likewise."""
 
 
 def take_snapshot[C: Config](mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:

@@ -12,8 +12,8 @@ from itertools import pairwise
 
 from crescando.compute.statement.shape import decode_call, decode_shapes
 from crescando.errors import LostError, OperationError
-from crescando.protocol import codec as wire
-from crescando.protocol.requests import ReadOutcome, WriteOutcome
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.batch import Message
 from crescando.testing.checks.judge import LogEntry, ReferenceLog
 from crescando.testing.checks.trace import Trace

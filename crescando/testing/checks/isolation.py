@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from crescando.errors import CountUnknownError
-from crescando.protocol.requests import Isolation, MultiPartRead, ReadOutcome, WriteOutcome
+from crescando.roles.protocol.requests import Isolation, MultiPartRead, ReadOutcome, WriteOutcome
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.judge import ReferenceLog
 from crescando.testing.checks.workload import ModelStep, Row, TableModel, Workload, rows_of

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from crescando.protocol.requests import ReadOutcome
+from crescando.roles.protocol.requests import ReadOutcome
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.isolation import Key, Outcome
 from crescando.testing.checks.judge import ReferenceLog

@@ -15,7 +15,7 @@ import msgspec
 
 from crescando.consensus.base import AtomicBroadcast, BroadcastOutput
 from crescando.process import Output
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.base import ExpelledEvent, Multicast, MulticastEvent, StableEvent
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.messages import InstanceBatch

@@ -28,7 +28,7 @@ from crescando.compute.statement.shape import (
     decode_parameters,
     encode_parameters,
 )
-from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
+from crescando.roles.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from crescando.process import ProcessCore
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.ecast.router import Router
 from crescando.testing.checks.trace import RecordedMulticast
 from crescando.testing.harness.factories import Factories

@@ -18,11 +18,11 @@ from crescando.compute.statement.shape import Kind
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.process import ProcessCore
-from crescando.protocol import codec as wire
-from crescando.protocol.requests import Isolation, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.requests import Isolation, ReadOutcome, Request, WriteOutcome
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message
 from crescando.routing.control import (

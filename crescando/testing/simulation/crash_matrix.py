@@ -17,8 +17,8 @@ from functools import partial
 from typing import TextIO
 
 from crescando.engine.base import Engine
-from crescando.protocol.requests import Isolation, ReadOutcome
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import Isolation, ReadOutcome
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.spec import ClusterSpec

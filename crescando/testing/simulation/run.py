@@ -9,7 +9,7 @@ from typing import Any
 
 from crescando.engine.base import Engine
 from crescando.process import DRAINED
-from crescando.protocol.requests import Isolation, ReadOutcome
+from crescando.roles.protocol.requests import Isolation, ReadOutcome
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.checks.checkers import (

@@ -24,9 +24,9 @@ from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.process import ProcessCore
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.core import Client
 from crescando.roles.client.single_run import SingleRunClient
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.routing.store import StoreConfig
 from crescando.runtime.pump import Pump
 from crescando.session.store import Session

@@ -20,7 +20,7 @@ from crescando.client.locks.table import LockTable
 from crescando.compute.expressions.row_hash import hash_each
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadFailedError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths

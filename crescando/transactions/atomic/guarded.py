@@ -16,8 +16,8 @@ from crescando.common.scopes import merged
 from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.compute.statement.shape import Aggregate, CopyShape, Kind, Parameter, Term
-from crescando.protocol.commits import CommitCertificate, encode_certificate
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.commits import CommitCertificate, encode_certificate
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.schema import DataType, TableSchema
 from crescando.types import Scope
 

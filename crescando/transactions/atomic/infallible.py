@@ -18,7 +18,7 @@ from crescando.compute.statement.functions import TEMPORAL, Cause
 from crescando.compute.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
 from crescando.engine.fallible import CONVERTING, branches, fallible_parts, widens
 from crescando.engine.validate import columns_of
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.schema import ColumnDef, TableSchema
 
 

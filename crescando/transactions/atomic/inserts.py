@@ -11,7 +11,7 @@ from crescando.client.execution.local_rows import hashable
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import has_invalid_values
 from crescando.transactions.buffer.enforcement import verify_inserted

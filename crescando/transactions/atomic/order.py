@@ -39,7 +39,7 @@ from crescando.common.threads import Future, new_mutex
 from crescando.compute.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
-from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
+from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.transactions.atomic.infallible import depends_on_parameters, returns_one_row
 from crescando.transactions.atomic.returned_size import needs_measuring
 from crescando.transactions.atomic.speculative import Speculation

@@ -25,7 +25,7 @@ from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter,
 from crescando.engine.validate import columns_of
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import conjuncts, is_total, rows_named

@@ -22,8 +22,8 @@ from crescando.compute.statement.shape import Shape
 from crescando.engine.atomic_writes import checked_columns
 from crescando.engine.write_results import Count
 from crescando.errors import ClosedError, ConflictError, ConstraintError, CountUnknownError, OperationError
-from crescando.protocol.commits import CommitCertificate, encode_certificate, needs_commit, unwritable
-from crescando.protocol.requests import BatchStep, Request, WriteOutcome
+from crescando.roles.protocol.commits import CommitCertificate, encode_certificate, needs_commit, unwritable
+from crescando.roles.protocol.requests import BatchStep, Request, WriteOutcome
 from crescando.transactions.buffer.conflicts import depends_on_rows
 
 

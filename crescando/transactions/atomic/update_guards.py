@@ -24,7 +24,7 @@ from crescando.engine.atomic_writes import CHECKING_OPERATOR
 from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Rejection
 from crescando.errors import ConstraintError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import conjuncts, is_total

@@ -64,8 +64,14 @@ from crescando.errors import (
 )
 from crescando.expressions.binder.sizes import checked_size, size_of
 from crescando.locking.queues import Wait
-from crescando.protocol.commits import CONFLICT_MESSAGE, must_wait, needs_commit, require_writable, unwritable
-from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.commits import (
+    CONFLICT_MESSAGE,
+    must_wait,
+    needs_commit,
+    require_writable,
+    unwritable,
+)
+from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.transactions import write_paths

@@ -40,7 +40,7 @@ from crescando.client.locks.requester import ATTEMPT_MAX
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadFailedError, RefusedError, StatementError
 from crescando.locking.modes import LockMode, LockStrength
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transactions.buffer.early_probes import deferred_parents
 from crescando.transactions.buffer.enforcement import Tables

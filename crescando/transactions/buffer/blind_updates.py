@@ -14,7 +14,7 @@ from __future__ import annotations
 from crescando.client.futures.waiting import Steps
 from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.shape import Kind
-from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.atomic.update_guards import UpdateGuard

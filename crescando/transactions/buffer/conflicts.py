@@ -20,7 +20,7 @@ from crescando.compute.statement.shape import Kind, Row, column_of
 from crescando.engine.write_results import Count
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.fitting import fitted_column
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef
 from crescando.sql.clock import current_time
 from crescando.sql.tree import LockStrength

@@ -15,7 +15,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generation import Generation
 from crescando.client.futures.waiting import Steps
 from crescando.errors import CrescandoError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.deferral import Deferral
 from crescando.transactions.buffer.layout import Values, projector

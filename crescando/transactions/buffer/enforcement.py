@@ -35,7 +35,7 @@ from crescando.engine.write_results import Count
 from crescando.errors import ConstraintError, GlobalKeyError, RowsRejectedError, TransactionTooLargeError
 from crescando.expressions.values.fitting import fitted_column, fitted_value
 from crescando.locking.modes import LockMode
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths

@@ -17,7 +17,7 @@ from crescando.common.threads import Future
 from crescando.compute.guard import BATCH_BYTES
 from crescando.errors import MEMORY_FULL, MemoryFullError, QueryMemoryError
 from crescando.memory.pool import POOL
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ReferencePartition
 from crescando.transactions.atomic.infallible import is_by_key
 from crescando.types import KeyRange

@@ -20,8 +20,8 @@ from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Term
 from crescando.engine.write_results import Count
 from crescando.errors import ConflictError
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.layout import (

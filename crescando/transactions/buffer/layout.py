@@ -47,7 +47,7 @@ from crescando.compute.statement.shape import (
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.parameters import literal_type
 from crescando.memory.row_memory import claim_rows
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.atomic.infallible import fixed_columns

@@ -16,7 +16,7 @@ from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
 from crescando.compute.statement.shape import ColumnRef, Parameter, Projection, Shape, Term
 from crescando.expressions.parameters import literal_type
-from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request, ResultPage
+from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome, Request, ResultPage
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.layout import Values, condition, conjunction
 

@@ -12,7 +12,7 @@ from crescando.compute.expressions.row_hash import hash_each
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Projection, Shape, Term
 from crescando.expressions.binder.key_ranges import RangeResolver
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.transactions.buffer.layout import Parts, Predicate, TableLayout, Values, inputs_of, projector
 from crescando.transactions.buffer.reads import RecordedRead, check_shape
 from crescando.types import FULL_RING

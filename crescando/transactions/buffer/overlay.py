@@ -34,8 +34,8 @@ from crescando.compute.statement.shape import Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
 from crescando.memory.row_memory import claim_rows
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength
 from crescando.transactions import write_paths
 from crescando.transactions.buffer.equal_rows import OCCURRENCE, occurrences

@@ -16,8 +16,8 @@ from crescando.client.integrity.keys import ComputedKey
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Projection
 from crescando.errors import ConflictError
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import Request
 from crescando.transactions.buffer.layout import FEW, Values, inputs_of
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.buffer.reads import RecordedRead

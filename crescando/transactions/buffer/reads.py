@@ -29,8 +29,8 @@ from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Param
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
-from crescando.protocol.commits import CONFLICT_MESSAGE, digests_of
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE, digests_of
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.transactions.buffer.layout import TableLayout, Values
 from crescando.transactions.buffer.limits import KEYS_MAX, LimitedShape

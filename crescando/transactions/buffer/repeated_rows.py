@@ -21,7 +21,7 @@ from crescando.compute.columns.sort_keys import I64
 from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter, Projection, Shape, Term
 from crescando.engine.write_results import Count
 from crescando.errors import ReadFailedError, TransactionTooLargeError
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.sql.constant import INT64_MAX
 from crescando.transactions import write_paths

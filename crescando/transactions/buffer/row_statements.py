@@ -25,7 +25,7 @@ from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.shape import Kind, Row, Shape, column_of
 from crescando.engine.write_results import Count
 from crescando.locking.modes import LockMode
-from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.sql.tree import LockStrength
 from crescando.transactions.atomic.infallible import is_total
 from crescando.transactions.buffer.blind_updates import BlindUpdates

@@ -11,7 +11,7 @@ from functools import cache
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.compute.statement.shape import Kind
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 

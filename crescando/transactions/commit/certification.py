@@ -35,13 +35,13 @@ from crescando.errors import (
 )
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.locking.messages import TableState
-from crescando.protocol.commits import (
+from crescando.roles.protocol.commits import (
     CONFLICT_MESSAGE,
     CommitCertificate,
     HeldLock,
     encode_certificate,
 )
-from crescando.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import BatchStep, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.buffer.layout import FEW
 from crescando.transactions.buffer.overlay import Overlay

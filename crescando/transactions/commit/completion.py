@@ -14,7 +14,7 @@ from crescando.errors import (
     RefusedError,
     is_contention,
 )
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.transactions.atomic.guarded import fork_write
 from crescando.transactions.buffer.layout import layout_of
 from crescando.transactions.commit.certification import (

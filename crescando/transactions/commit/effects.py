@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from crescando.client.futures.pending import Pending
 from crescando.client.locks.locker import Locker
-from crescando.protocol.commits import HeldLock
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.commits import HeldLock
+from crescando.roles.protocol.requests import Request
 from crescando.transactions.buffer.layout import TableLayout, Values
 from crescando.transactions.buffer.lookups import Found, Lookup
 

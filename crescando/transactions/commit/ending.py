@@ -14,7 +14,7 @@ from crescando.client.execution.claims import Claims, keys_by_id, may_have_appli
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.errors import ReadCancelledError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.transactions.buffer.blind_updates import BlindUpdates
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.commit.certification import commit

@@ -18,8 +18,8 @@ from crescando.compute.statement.shape import (
     encode_parameters,
 )
 from crescando.engine.validate import columns_of, parameters_in, terms_of
-from crescando.protocol.commits import crosses
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.commits import crosses
+from crescando.roles.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.atomic.guarded import Guard
 from crescando.transactions.atomic.infallible import conjuncts, is_total

@@ -29,8 +29,8 @@ from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.shape import Aggregate, Apply, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of
 from crescando.errors import ConflictError, ReadFailedError
-from crescando.protocol.commits import decode_certificate, encode_certificate
-from crescando.protocol.requests import BatchStep, Request
+from crescando.roles.protocol.commits import decode_certificate, encode_certificate
+from crescando.roles.protocol.requests import BatchStep, Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.buffer.layout import TableLayout, layout_of
 from crescando.transactions.buffer.reads import ReadSet, digest_of

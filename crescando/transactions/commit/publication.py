@@ -22,8 +22,8 @@ from crescando.errors import (
     RefusedError,
     is_contention,
 )
-from crescando.protocol.commits import HeldLock
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.commits import HeldLock
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.buffer.reads import RecordedRead
 from crescando.transactions.commit.certification import (

@@ -32,8 +32,8 @@ from crescando.errors import (
     RefusedError,
     TransactionTooLargeError,
 )
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.transactions.buffer.layout import FEW, TableLayout, Values, coalesced
 from crescando.transactions.buffer.lookups import Found, Lookup
 from crescando.transactions.commit.certification import commit_request, position_of

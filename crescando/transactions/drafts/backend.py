@@ -14,7 +14,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
 from crescando.common.threads import Future
 from crescando.errors import CrescandoError
-from crescando.protocol.requests import LoadEnd, Request
+from crescando.roles.protocol.requests import LoadEnd, Request
 from crescando.schema import TableSchema
 from crescando.transactions.drafts.catalog import PrivateCatalog
 

@@ -39,7 +39,7 @@ from crescando.errors import (
     StatementError,
     is_contention,
 )
-from crescando.protocol.commits import HeldLock, require_writable
+from crescando.roles.protocol.commits import HeldLock, require_writable
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.atomic.guarded import fork_write, guarded_write
 from crescando.transactions.buffer.overlay import Overlay

@@ -9,8 +9,8 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.compute.expressions.row_hash import WORD
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
-from crescando.protocol.commits import CONFLICT_MESSAGE
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.commits import CONFLICT_MESSAGE
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.buffer.layout import coalesced, layout_of

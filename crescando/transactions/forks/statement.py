@@ -34,7 +34,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.locking.modes import LockMode
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import Fence, TableSchema
 from crescando.sql.clock import carried
 from crescando.transactions import write_paths

@@ -27,7 +27,7 @@ from crescando.client.locks.table import LockTable
 from crescando.errors import RefusedError, TableChangedError, is_contention
 from crescando.locking.modes import LockMode
 from crescando.locking.queues import Name
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import Fence, TableSchema
 from crescando.transactions.buffer.overlay import Overlay
 from crescando.transactions.commit.fences import NOTHING, everything, fence_for, united

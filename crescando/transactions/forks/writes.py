@@ -16,8 +16,8 @@ from crescando.errors import (
     ConflictError,
     MemoryFullError,
 )
-from crescando.protocol.commits import require_writable
-from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.protocol.commits import require_writable
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.atomic.infallible import may_reject

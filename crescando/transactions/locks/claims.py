@@ -26,7 +26,7 @@ from crescando.client.integrity.keys import with_nulls
 from crescando.compute.expressions.row_hash import WORD, hash_each
 from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.row_keys import identifying_key, with_row_key
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.atomic.infallible import conjuncts

@@ -23,7 +23,7 @@ from crescando.compute.expressions.row_hash import hash_rows
 from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection, Term
 from crescando.errors import CrescandoError
 from crescando.expressions.parameters import literal_type
-from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.sql.tree import LockStrength
 from crescando.transactions.atomic.infallible import conjuncts

@@ -29,7 +29,7 @@ from crescando.common.clock import time
 from crescando.compute.columns.sort_keys import Mask
 from crescando.errors import ConflictError, ReadCancelledError, RefusedError
 from crescando.locking.modes import LockMode
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 from crescando.transactions.buffer.layout import Name, layout_of

@@ -11,7 +11,7 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.errors import ConflictError, LockNotAvailableError, RefusedError
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 from crescando.transactions.buffer.layout import Name, Values, layout_of

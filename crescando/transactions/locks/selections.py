@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from crescando.client.integrity.key_changes import HashBag
 from crescando.compute.scalar.terms import compile_term
 from crescando.engine.validate import columns_of
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transactions.atomic.infallible import conjuncts
 from crescando.transactions.buffer.layout import Values

@@ -30,7 +30,7 @@ from crescando.compute.statement.row_keys import identifying_key, with_row_key
 from crescando.compute.statement.shape import Action, Assignment, Column, ColumnRef, Kind, MergeShape, Shape
 from crescando.engine.write_results import Rejection
 from crescando.errors import RowsRejectedError
-from crescando.protocol.requests import Request
+from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.transactions.merging.effects import Footprint
 from crescando.transactions.merging.errors import UnmergeableError

@@ -48,7 +48,7 @@ from crescando.errors import (
     RefusedError,
     TableChangedError,
 )
-from crescando.protocol.requests import SchemaChanged
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
 from crescando.transactions.atomic.guarded import guarded_write
 from crescando.transactions.commit.certification import position_of

@@ -24,7 +24,7 @@ from crescando.engine.validate import columns_of, terms_of
 from crescando.engine.write_results import Count
 from crescando.expressions.values.columns import concatenate
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.commit.fences import fenced_rows
 from crescando.transactions.locks.selections import selection_by_predicate

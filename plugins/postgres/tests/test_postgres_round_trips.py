@@ -15,8 +15,8 @@ from crescando_postgres.session import pipelines
 
 import crescando
 from crescando.certificates import Authority
-from crescando.protocol.discovery import Describe
-from crescando.protocol.messages import OutcomesAck, Ping, Pong
+from crescando.roles.protocol.discovery import Describe
+from crescando.roles.protocol.messages import OutcomesAck, Ping, Pong
 from crescando.transport.link import SocketChannel
 
 QUIET_S, QUIET_S_MAX = 0.03, 0.5

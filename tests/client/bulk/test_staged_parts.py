@@ -27,7 +27,7 @@ from crescando.errors import (
     RefusedError,
     StatementError,
 )
-from crescando.protocol.requests import LoadEnd, Request, StagedChunk, WriteOutcome
+from crescando.roles.protocol.requests import LoadEnd, Request, StagedChunk, WriteOutcome
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, LoadId, Position, ProcessId
 

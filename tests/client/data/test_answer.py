@@ -19,7 +19,7 @@ from crescando.client.execution.merge import rows_answer
 from crescando.compute.statement.shape import Column
 from crescando.errors import UnknownColumnError
 from crescando.expressions.values.columns import column_from_list
-from crescando.protocol.requests import MultiPartRead, ResultPage
+from crescando.roles.protocol.requests import MultiPartRead, ResultPage
 from crescando.schema import ColumnDef, DataType
 from crescando.types import FULL_RING, Position
 

@@ -22,7 +22,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.expressions.expression import col
-from crescando.protocol.requests import ReadInterruptedError, SchemaChanged
+from crescando.roles.protocol.requests import ReadInterruptedError, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.session.store import Session
 from tests.client.backend import EngineBackend

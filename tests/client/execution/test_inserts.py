@@ -16,8 +16,8 @@ from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.expressions.values.columns import RowSplit, column_from_list, split_column, take
-from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.requests import REQUEST_BYTES_MAX
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec
 from crescando.transport.handshake import SocketLimits

@@ -13,7 +13,7 @@ import crescando
 from crescando.client.futures.pending import Pending
 from crescando.common import slices as stretches
 from crescando.errors import ClosedError, LostError, RefusedError
-from crescando.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
 from crescando.session.store import Session
 from crescando.types import Position
 from tests.client.backend import EngineBackend

@@ -28,7 +28,7 @@ from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.storage import locator, segment
 from crescando.engine.storage import table as tables
-from crescando.protocol.commits import digests_of
+from crescando.roles.protocol.commits import digests_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.compiled import using

@@ -20,7 +20,7 @@ from crescando.expressions import functions as f
 from crescando.expressions.binder.sizes import are_all_short, are_short
 from crescando.expressions.binder.template import AggregateCall, Prepared, Template
 from crescando.expressions.expression import Expr, col, lit, param
-from crescando.protocol.requests import Request, RequestBatch
+from crescando.roles.protocol.requests import Request, RequestBatch
 from crescando.schema import DataType
 from tests.client.tables import BOUND
 from tests.scale import scaled

@@ -14,8 +14,8 @@ from unittest.mock import patch
 from crescando.durability.disk import unwritable
 from crescando.nodes.launch.host_folders import founding_source
 from crescando.nodes.recovery import polling, startup
-from crescando.protocol.requests import WriteOutcome
 from crescando.roles.membership import submit_config
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.routing.control import Compare, CreateTable
 from crescando.routing.moves import Rebalance
 from crescando.routing.rubberband.healing import plan_change

@@ -18,7 +18,7 @@ from crescando.nodes.monitor.vitals import Gauges
 from crescando.nodes.recovery import from_disk, startup
 from crescando.nodes.server import node as node_module
 from crescando.process import Usage
-from crescando.protocol.discovery import node_of
+from crescando.roles.protocol.discovery import node_of
 from crescando.runtime.pump import Pump
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.loop import VirtualLoop

@@ -18,10 +18,10 @@ from unittest.mock import patch
 
 from crescando.composition.components import make_client
 from crescando.nodes.clusterfile import NodeEntry, _parse, role_of
-from crescando.protocol.discovery import RemoveNode
-from crescando.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import one_by_one
+from crescando.roles.protocol.discovery import RemoveNode
+from crescando.roles.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.control import CreateTable, encode_message
 from crescando.routing.moves import Expand, Replace
 from crescando.routing.rubberband.healing import plan_change

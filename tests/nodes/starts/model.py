@@ -11,8 +11,8 @@ from crescando.durability.findings import parts_of, replica_of
 from crescando.durability.format import State
 from crescando.nodes.recovery.census import Census
 from crescando.nodes.recovery.verdict import Action, decide
-from crescando.protocol.discovery import Layout, Startup
-from crescando.protocol.findings import Findings, LogEnd
+from crescando.roles.protocol.discovery import Layout, Startup
+from crescando.roles.protocol.findings import Findings, LogEnd
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster
 from crescando.routing.rubberband.ring import Ring, spread_ids
 from crescando.types import ProcessId, position

@@ -10,7 +10,7 @@ from crescando.nodes.neighbours import EXCHANGE_S
 from crescando.nodes.recovery import polling, startup
 from crescando.nodes.recovery.verdict import Action
 from crescando.nodes.server.handover import drain
-from crescando.protocol.requests import WriteOutcome
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.testing.harness.disk import SimulatedDisk
 from tests.nodes.simulation.bad_hosts import BadHosts
 from tests.nodes.simulation.rosters import ViolationError, main

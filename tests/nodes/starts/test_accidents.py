@@ -10,7 +10,7 @@ from crescando.durability.log_ends_file import LOG_ENDS, LogEndsFile
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis
 from crescando.nodes.recovery import polling, startup
-from crescando.protocol.findings import LogEnd
+from crescando.roles.protocol.findings import LogEnd
 from crescando.routing.control import CreateTable, SetMinReplicas
 from crescando.testing.checks.workload import SCHEMA
 from tests.nodes.simulation.bad_hosts import KEYS

@@ -23,7 +23,7 @@ from crescando.client.futures.pending import Pending
 from crescando.cluster.remote import RemoteCluster
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, CrescandoError
-from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
+from crescando.roles.protocol.requests import Isolation, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING
 from tests.nodes.torture.bank import Bank

@@ -6,7 +6,7 @@ import pickle
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
+from crescando.roles.protocol.requests import Isolation, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import ModelStep
 from crescando.types import ProcessId
 from tests.nodes.torture.bank import Books

@@ -16,7 +16,7 @@ from typing import get_args
 from crescando.composition.assembly import Assembly
 from crescando.compute.statement.partition import position_of
 from crescando.errors import OperationError
-from crescando.protocol.requests import ReadOutcome, WriteOutcome
+from crescando.roles.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.schema import TableSchema
 from crescando.spec import ClusterSpec

@@ -22,7 +22,7 @@ from crescando.consensus.multipaxos.messages import Decided
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.quorum import Membership
 from crescando.nodes.__main__ import main
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.trace import RecordedBroadcast, Trace

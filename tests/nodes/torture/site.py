@@ -21,7 +21,7 @@ from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive, stop_cluster
-from crescando.protocol.discovery import ProcessState
+from crescando.roles.protocol.discovery import ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.session.store import Store
 from crescando.testing.checks.workload import SCHEMA, Workload

@@ -16,11 +16,11 @@ from crescando.compute.statement.shape import (
     encode_parameters,
 )
 from crescando.errors import ClosedError
-from crescando.protocol.requests import Isolation, LoadEnd, Request, RequestBatch
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.payload import ENCODE_BATCH, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
+from crescando.roles.protocol.requests import Isolation, LoadEnd, Request, RequestBatch
 from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.client.test_core import ME, S0, Desk, rows, wrote

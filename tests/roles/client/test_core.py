@@ -21,7 +21,11 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.protocol.messages import (
+from crescando.roles.client.core import Client
+from crescando.roles.client.outcomes import INQUIRY_OPERATIONS_MAX, PROMISE_BACKOFF
+from crescando.roles.client.tracking.records import Completion, one_by_one
+from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import (
     Attach,
     Inquire,
     InquiryReply,
@@ -31,11 +35,7 @@ from crescando.protocol.messages import (
     Queued,
     ReadReplica,
 )
-from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
-from crescando.roles.client.core import Client
-from crescando.roles.client.outcomes import INQUIRY_OPERATIONS_MAX, PROMISE_BACKOFF
-from crescando.roles.client.tracking.records import Completion, one_by_one
-from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, RouterWelcome
 from crescando.routing.rubberband import Rubberband

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.errors import CrescandoError, OperationError, ReadLostError, RefusedError
 from crescando.process import Output
-from crescando.protocol.messages import Ping, Pong, ReadReplica
 from crescando.roles.client.liveness import POLLS_PER_TIMEOUT, StorageWatch
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import Ping, Pong, ReadReplica
 from crescando.routing.ecast.messages import QuorumStatus
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.client.reads.test_snapshot import SNAPSHOT, asked, connected

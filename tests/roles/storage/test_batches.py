@@ -9,9 +9,9 @@ import pytest
 
 from crescando.compute.statement.operations import Operations
 from crescando.engine.base import Results
-from crescando.protocol.messages import CancelReads
-from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import CancelReads
+from crescando.roles.protocol.requests import Request
 from crescando.roles.storage.scheduler import decoding
 from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.types import FULL_RING, KeyRange, Scope

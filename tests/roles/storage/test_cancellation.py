@@ -6,7 +6,7 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
+from crescando.roles.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.outcome_cache import CANCELLED_MAX
 from tests.roles.stage import sent

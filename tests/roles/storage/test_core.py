@@ -18,7 +18,8 @@ from crescando.engine.base import Results
 from crescando.engine.scan import results as answers
 from crescando.engine.scan.engine import ScanEngine
 from crescando.process import Output
-from crescando.protocol.messages import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import (
     Attach,
     Inquire,
     InquiryReply,
@@ -28,8 +29,7 @@ from crescando.protocol.messages import (
     Pong,
     ReadReplica,
 )
-from crescando.protocol.requests import Request
-from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import Request
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork

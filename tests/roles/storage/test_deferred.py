@@ -4,7 +4,7 @@ import pytest
 
 from crescando.engine.base import Lane, Results
 from crescando.engine.scan import generations
-from crescando.protocol.messages import CancelReads, Inquire, InquiryReply
+from crescando.roles.protocol.messages import CancelReads, Inquire, InquiryReply
 from crescando.roles.storage.scheduler.deferred import (
     CYCLE_ALLOWANCE_S,
     GATHERING_CYCLES,

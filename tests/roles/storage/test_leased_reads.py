@@ -12,9 +12,17 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.protocol.messages import Attach, BasicRefused, CancelReads, Ping, Pong, ReadBasic, ReadReplica
-from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import (
+    Attach,
+    BasicRefused,
+    CancelReads,
+    Ping,
+    Pong,
+    ReadBasic,
+    ReadReplica,
+)
+from crescando.roles.protocol.requests import Request
 from crescando.roles.storage.leased_reads import RENEWALS, LeasedReads, ServingLease, _is_whole_ranges
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message

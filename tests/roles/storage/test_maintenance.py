@@ -10,8 +10,8 @@ import pytest
 
 from crescando.engine.base import TransferChunk
 from crescando.engine.scan.bulk.pinned import ScanPinnedRead
-from crescando.protocol.messages import PinReply, PinRequest, SizeReply, SizeRequest
-from crescando.protocol.migration import TransferId
+from crescando.roles.protocol.messages import PinReply, PinRequest, SizeReply, SizeRequest
+from crescando.roles.protocol.migration import TransferId
 from crescando.roles.storage.bulk.migration_worker import (
     ExportChunks,
     ImportChunks,

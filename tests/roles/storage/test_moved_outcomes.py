@@ -10,9 +10,9 @@ import pytest
 from crescando.compute.statement import Column
 from crescando.engine.base import Failed
 from crescando.engine.write_results import Count, Written, join_written
-from crescando.protocol.messages import Inquire
-from crescando.protocol.migration import RetainedOutcomes
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import Inquire
+from crescando.roles.protocol.migration import RetainedOutcomes
 from crescando.roles.storage import outcome_cache as ledger
 from crescando.roles.storage import reporting
 from crescando.roles.storage.outcome_cache import OutcomeCache

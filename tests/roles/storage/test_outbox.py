@@ -8,9 +8,9 @@ import numpy as np
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import Failed, Results, Rows
 from crescando.engine.write_results import Written
-from crescando.protocol.messages import LONG_BYTES
-from crescando.protocol.requests import ResultPage
 from crescando.roles.client.tracking.reassembly import PageAssembler, replies_of
+from crescando.roles.protocol.messages import LONG_BYTES
+from crescando.roles.protocol.requests import ResultPage
 from crescando.roles.storage.outbox import PAGES_IN_FLIGHT_MAX, ResultOutbox
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId

@@ -8,9 +8,9 @@ import pytest
 
 from crescando.compute.statement.shape import Kind, encode_shapes
 from crescando.engine.base import Results
-from crescando.protocol.messages import Inquire, InquiryReply
-from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import Inquire, InquiryReply
+from crescando.roles.protocol.requests import Request
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import ReadRefused

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.compute.statement.shape import Column
 from crescando.engine.write_results import Count, WriteReport, Written, join_written
-from crescando.protocol.messages import Inquire
+from crescando.roles.protocol.messages import Inquire
 from crescando.roles.storage import outcome_cache as ledger
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange

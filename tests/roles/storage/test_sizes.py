@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
+from crescando.roles.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, insert

@@ -14,9 +14,9 @@ from crescando.compute.statement.shape import (
     encode_parameters,
     encode_shapes,
 )
-from crescando.protocol.messages import Inquire, InquiryReply
-from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import Inquire, InquiryReply
+from crescando.roles.protocol.requests import Request
 from crescando.routing.batch import Message
 from crescando.types import FULL_RING, MessageKind
 from tests.engine.reports import reports

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crescando.errors import SpecError
-from crescando.protocol.messages import SizeReply, SizeRequest
+from crescando.roles.protocol.messages import SizeReply, SizeRequest
 from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.routing.rubberband import Rebalance, Reconfigure
 from crescando.types import ProcessId

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from crescando.process import Output
-from crescando.protocol.messages import Ping, Pong, WatchReply
-from crescando.protocol.messages import Watch as Question
+from crescando.roles.protocol.messages import Ping, Pong, WatchReply
+from crescando.roles.protocol.messages import Watch as Question
 from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.roles.supervisor.core import SuperTiming, Supervisor
 from crescando.roles.supervisor.repair import HealingPolicy

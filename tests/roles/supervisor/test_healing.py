@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.protocol.messages import Pong
+from crescando.roles.protocol.messages import Pong
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import NotStable, StableEvent
 from crescando.routing.rubberband import (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.protocol.messages import Watch, WatchReply
+from crescando.roles.protocol.messages import Watch, WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, REPLY_EVENTS_MAX, WATCHERS_MAX, EventHistory
 from crescando.routing.events import Event, Failed, Joined
 from crescando.types import ProcessId

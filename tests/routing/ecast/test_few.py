@@ -15,7 +15,7 @@ from crescando.routing.base import Refusal, Routes
 from crescando.routing.batch import submission_error
 from crescando.routing.ecast.split import RunSplit
 from crescando.types import FULL_RING, KeyRange
-from tests.protocol.test_codec import same
+from tests.roles.protocol.test_codec import same
 from tests.routing.ecast.parties import S0, S1, S2, of, read, write
 from tests.scale import scaled
 

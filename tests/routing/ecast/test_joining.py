@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.messages import Deliver, Resume, RouterHello
 from crescando.routing.ecast.mseq import MSeq

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from crescando.protocol import codec
+from crescando.roles.protocol import codec
 from crescando.routing.ecast.messages import Fenced, PathProbe
 from crescando.routing.ecast.relay import Forwarder
 from crescando.routing.rubberband.healing import plan_change

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.consensus.membership import MembershipState
 from crescando.consensus.multipaxos.messages import Snapshot
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.base import Config
 from crescando.routing.batch import submission
 from crescando.routing.ecast.messages import InstanceBatch

@@ -20,9 +20,9 @@ from msgspec import structs
 from crescando.consensus.multipaxos.messages import Accept
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import ProcessCore
-from crescando.protocol.requests import Request
 from crescando.roles.client.core import Client
 from crescando.roles.limits import ClientLimits, StorageLimits
+from crescando.roles.protocol.requests import Request
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES
 from crescando.roles.supervisor.core import SuperTiming

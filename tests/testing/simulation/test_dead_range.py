@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crescando.errors import OperationError, ReadLostError, RefusedError
-from crescando.protocol.requests import WriteOutcome
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.routing.control import AddColumn
 from crescando.schema import ColumnDef, DataType
 from crescando.spec import ClusterSpec

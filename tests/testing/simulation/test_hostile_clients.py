@@ -16,9 +16,9 @@ import pytest
 pytest.importorskip("cryptography")
 
 from crescando.errors import RemoteProtocolError
-from crescando.protocol import codec as wire
-from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
-from crescando.protocol.messages import CancelReads, Explain, ReadReplica, Retire
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol.messages import CancelReads, Explain, ReadReplica, Retire
 from crescando.roles.storage.core import Storage
 from crescando.testing.runs import small_engine
 from crescando.testing.simulation.cluster import SimulatedCluster
@@ -27,7 +27,7 @@ from crescando.testing.simulation.run import run_to_rest, schedule_load
 from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
-from tests.protocol.test_codec import ENCODED, MESSAGES
+from tests.roles.protocol.test_codec import ENCODED, MESSAGES
 from tests.scale import full_only, quick_cases, scaled
 
 pytestmark = pytest.mark.simulation

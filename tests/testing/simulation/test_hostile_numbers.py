@@ -26,12 +26,12 @@ from crescando.compute.statement.shape import (
 )
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.errors import RemoteProtocolError
-from crescando.protocol import codec as wire
-from crescando.protocol import loads as loading
-from crescando.protocol import messages as direct
-from crescando.protocol import migration as copying
-from crescando.protocol import pins as pinned
-from crescando.protocol.authorization import PERMITS
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol import loads as loading
+from crescando.roles.protocol import messages as direct
+from crescando.roles.protocol import migration as copying
+from crescando.roles.protocol import pins as pinned
+from crescando.roles.protocol.authorization import PERMITS
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message, gather, submission
 from crescando.routing.control import Join, Pin, encode_message

@@ -13,9 +13,9 @@ from collections.abc import Iterable
 import pytest
 
 from crescando.errors import CountUnknownError, ReadLostError, RefusedError
-from crescando.protocol.requests import Request, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.workload import counts_of
 from crescando.testing.simulation.cluster import ClientScript, Outcome, SimulatedCluster

@@ -6,8 +6,8 @@ import pytest
 
 from crescando.engine.scan.match.matcher import BLOCK_ROWS
 from crescando.errors import MemoryFullError
-from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import UNLIMITED
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.roles.supervisor.core import Supervisor
 from crescando.spec import ClusterSpec

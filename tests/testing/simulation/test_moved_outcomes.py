@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.protocol.messages import Inquire
-from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import Inquire
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband import Replace

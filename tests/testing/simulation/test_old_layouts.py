@@ -20,9 +20,9 @@ import msgspec
 import pytest
 
 from crescando.consensus.multipaxos.timing import PaxosTiming
-from crescando.protocol.messages import BasicRefused
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.reads.basic import BasicReader
+from crescando.roles.protocol.messages import BasicRefused
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.leased_reads import LeasedReads, ServingLease
 from crescando.routing.ecast.messages import Lease, LeaseRequest

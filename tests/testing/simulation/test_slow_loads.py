@@ -9,11 +9,11 @@ import pytest
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import RefusedError
 from crescando.process import Output
-from crescando.protocol.loads import ChunkAck
-from crescando.protocol.requests import Request, StagedChunk, load_digest
 from crescando.roles.client.chunk_upload import ChunkUploader
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.loads import ChunkAck
+from crescando.roles.protocol.requests import Request, StagedChunk, load_digest
 from crescando.runtime.pump import Pump
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import FULL_RING, LoadId, ProcessId

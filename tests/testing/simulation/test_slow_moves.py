@@ -5,8 +5,8 @@ import pytest
 from crescando.compute.statement.partition import ring_positions
 from crescando.engine.base import TransferChunk
 from crescando.engine.scan.engine import ScanEngine
-from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.roles.storage.bulk import send_window
 from crescando.routing.rubberband import Replace
 from crescando.spec import ClusterSpec

@@ -21,7 +21,7 @@ from crescando.compute.statement.operations import Entry, singles
 from crescando.durability.directory import DataDirectory
 from crescando.engine.base import Engine, Results
 from crescando.errors import DiskError
-from crescando.protocol.requests import WriteOutcome
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.roles.storage.bulk.migration_worker import writes_of
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep, LogConfig
 from crescando.spec import ClusterSpec, Durability

@@ -14,8 +14,8 @@ from typing import Any
 from crescando.compute.statement.load_steps import LoadCount
 from crescando.compute.statement.shape import decode_call
 from crescando.errors import RemoteProtocolError
-from crescando.protocol.loads import decode_chunk
-from crescando.protocol.requests import WriteOutcome
+from crescando.roles.protocol.loads import decode_chunk
+from crescando.roles.protocol.requests import WriteOutcome
 from crescando.routing.control import (
     AbortLoad,
     BeginLoad,

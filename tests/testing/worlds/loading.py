@@ -22,8 +22,15 @@ from crescando.compute.statement.ranges import ranges_of_positions
 from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.base import Engine
 from crescando.errors import LOAD_PARTLY, RefusedError
-from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.requests import (
+    LOAD_REPEAT,
+    LoadEnd,
+    Request,
+    StagedChunk,
+    WriteOutcome,
+    load_digest,
+)
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec

@@ -17,8 +17,10 @@ from functools import partial
 from typing import Any
 
 from crescando.compute.statement.shape import encode_parameters
-from crescando.protocol.messages import PinReply, PinRequest
-from crescando.protocol.pins import (
+from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.messages import PinReply, PinRequest
+from crescando.roles.protocol.pins import (
     FetchPinned,
     HoldingRequest,
     PinCommand,
@@ -30,8 +32,6 @@ from crescando.protocol.pins import (
     ReleasePin,
     RenewPin,
 )
-from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.samples import rows_in

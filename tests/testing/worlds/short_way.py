@@ -20,9 +20,9 @@ from crescando.compute.statement.shape import Kind
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.programs.batches import advance
 from crescando.process import ProcessCore
-from crescando.protocol.requests import MultiPartRead, ReadOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.moves import Contract

@@ -26,10 +26,10 @@ from crescando.expressions.display import as_sql
 from crescando.expressions.expression import Expr
 from crescando.expressions.values.columns import column_from_list
 from crescando.memory.pool import POOL
-from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns
 from crescando.query.execute.plans import RequestBuilder
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import SQL_COLUMNS, TABLES, rows_of
 from crescando.sql.routines import SystemSession

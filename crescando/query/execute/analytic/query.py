@@ -29,7 +29,6 @@ from crescando.errors import (
 )
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import bindings
-from crescando.protocol.requests import SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.compiler import CompiledQuery, QueryCompiler
 from crescando.query.execute.analytic.database import database
@@ -50,6 +49,7 @@ from crescando.query.logical.plan import Query
 from crescando.query.rewrite.rules import for_any_parameters
 from crescando.query.rewrite.single_evaluation import with_late_outputs
 from crescando.query.sequence_functions import FUNCTIONS_KEY, SequenceFunctions
+from crescando.roles.protocol.requests import SchemaChanged
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
 from crescando.types import Position

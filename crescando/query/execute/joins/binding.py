@@ -33,7 +33,6 @@ from crescando.expressions.binder.key_ranges import RangeResolver, Ranges
 from crescando.expressions.binder.template import PLANS_MAX
 from crescando.expressions.expression import Call, Expr, Placeholder, connect, identity_of
 from crescando.expressions.parameters import Rebind, Slot, fill
-from crescando.protocol.requests import Request
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
@@ -41,6 +40,7 @@ from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableErro
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed
+from crescando.roles.protocol.requests import Request
 from crescando.schema import ReferencePartition, TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE
 

@@ -19,9 +19,9 @@ from crescando.common.clock import time
 from crescando.common.threads import Mutex
 from crescando.compute.statement.relations import encode_copy, narrowed
 from crescando.compute.statement.shape import ColumnRef, Kind, Projection, Shape
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.moves import Move, note_moves
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, Scope
 

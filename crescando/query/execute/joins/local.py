@@ -18,7 +18,6 @@ from crescando.engine.base import Engine, Results
 from crescando.engine.parallel import SERIAL
 from crescando.engine.plugin import create_engine
 from crescando.expressions.binder.template import Params
-from crescando.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ResultPage, SchemaChanged
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.extracts import ExtractFetch, Pages, TableExtract
 from crescando.query.execute.joins.binding import JoinTemplate
@@ -26,6 +25,7 @@ from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.registry import select
+from crescando.roles.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ResultPage, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, Position, ProcessId
 

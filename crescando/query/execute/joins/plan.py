@@ -18,7 +18,6 @@ from crescando.errors import (
 )
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
-from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
 from crescando.query.execute.joins.reader import Reader
@@ -30,6 +29,7 @@ from crescando.query.execute.plans import (
     indented,
 )
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.types import FULL_RING
 
 if TYPE_CHECKING:

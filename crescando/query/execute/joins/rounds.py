@@ -26,12 +26,12 @@ from crescando.compute.statement.shape import encode_parameters
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.memory.guard import ClientGuard
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.copies import LARGE_BYTES
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader, Reading
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.types import FULL_RING, Scope
 
 if TYPE_CHECKING:

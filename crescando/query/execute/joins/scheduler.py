@@ -33,13 +33,13 @@ from crescando.common.threads import Future, Mutex
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
-from crescando.protocol.requests import Request
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinRound, JoinStatement
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.running import StatementHandle, StatementRun
+from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING
 
 ROUND_MAX = 256

@@ -13,9 +13,9 @@ from crescando.common.clock import time
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.compute.statement.relations import Lack
 from crescando.compute.statement.shape import Aggregate, Kind, Shape
-from crescando.protocol.requests import Request
 from crescando.query.execute.joins.copies import Copies
 from crescando.query.execute.joins.reader import Reader
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 if TYPE_CHECKING:

@@ -17,7 +17,6 @@ from crescando.compute.statement.shape import Aggregate
 from crescando.engine.fallible import fallible_parts
 from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import checked_size
-from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.reader import Reader
@@ -26,6 +25,7 @@ from crescando.query.execute.joins.transactions import inputs_of
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.streaming import finished, open_stream
+from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING
 
 _WHAT = "the statement"

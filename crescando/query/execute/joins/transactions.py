@@ -15,11 +15,11 @@ from crescando.client.futures.waiting import wait
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.relations import Stored, on_table
 from crescando.compute.statement.shape import Aggregate, ColumnRef, Kind, Shape
-from crescando.protocol.requests import Request
 from crescando.query.execute.joins.binding import JoinTemplate
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
+from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.transactions.dispatcher import TransactionDispatcher
 

@@ -24,7 +24,6 @@ import msgspec
 
 from crescando.engine.base import Partials, Rows
 from crescando.process import earliest
-from crescando.protocol.pins import PinReplicas
 from crescando.roles.client.reads.detours import REPEATS_MAX, Detours
 from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.tracking.in_flight import InFlight
@@ -38,6 +37,7 @@ from crescando.roles.client.tracking.records import (
     WriteBarrier,
 )
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.pins import PinReplicas
 from crescando.types import ProcessId, Scope
 
 RETRY_S, RETRY_S_MAX = 0.01, 0.2

@@ -22,7 +22,6 @@ import numpy as np
 from crescando.common.scopes import subtract
 from crescando.engine.base import Partials, Results, Rows
 from crescando.errors import ReadLostError, refusal_error
-from crescando.protocol.messages import BasicRefused, ReadBasic
 from crescando.roles.client.reads.attempts import (
     DEADLINE_S,
     RETRIES_EXHAUSTED,
@@ -39,6 +38,7 @@ from crescando.roles.client.reads.latency import AVOIDED, DISCONNECTED, ReplicaR
 from crescando.roles.client.tracking.payload import Encodings, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import BasicRefused, ReadBasic
 from crescando.routing.base import Config, Refusal
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.routing.replica_choice import best_routes, split_reads

@@ -15,12 +15,12 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.common.scopes import common
-from crescando.protocol.requests import Request
 from crescando.roles.client.reads.config_cache import ConfigCache
 from crescando.roles.client.reads.proximity import LOAD_MAX, Proximity
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
+from crescando.roles.protocol.requests import Request
 from crescando.routing.base import Config, Refusal, Routes, destset, route
 from crescando.routing.batch import Message, Submission, submission
 from crescando.types import FULL_RING, MessageKind, ProcessId, Scope

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Container, Sequence
 
 from crescando.engine.base import Partials, Results, Rows
 from crescando.process import earliest
-from crescando.protocol.messages import PINNED_NUMBERS, BasicRefused
 from crescando.roles.client.reads.attempts import FlushResult, RetryingReader
 from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.client.reads.detours import Detours
@@ -23,6 +22,7 @@ from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.reassembly import ReadReply
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenRequest, WriteBarrier
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import PINNED_NUMBERS, BasicRefused
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.types import ProcessId
 

@@ -20,8 +20,6 @@ import numpy as np
 
 from crescando.common.scopes import common, merged, subtract
 from crescando.process import earliest
-from crescando.protocol.messages import PINNED_NUMBERS, PinReply, PinRequest, ReadPinned
-from crescando.protocol.pins import PinFault, PinReplicas, RenewPin
 from crescando.roles.client.reads.attempts import FlushResult, ReadAttempt, ReadGroup, backoff_s
 from crescando.roles.client.reads.basic import ReplicaReader
 from crescando.roles.client.reads.detours import Detours
@@ -29,6 +27,8 @@ from crescando.roles.client.reads.latency import DISCONNECTED
 from crescando.roles.client.tracking.payload import SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import PINNED_NUMBERS, PinReply, PinRequest, ReadPinned
+from crescando.roles.protocol.pins import PinFault, PinReplicas, RenewPin
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.replica_choice import split_reads
 from crescando.types import KeyRange, ProcessId, Scope

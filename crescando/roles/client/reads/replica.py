@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import get_args
 
 from crescando.errors import CrescandoError
-from crescando.protocol.branches import BranchReply
-from crescando.protocol.messages import ExplainReply, PinReply, RetireRefused, SizeReply, WatchReply
-from crescando.protocol.migration import ProgressReply
-from crescando.protocol.requests import GroupsPage, MultiPartRead, ResultPage
-from crescando.protocol.samples import SampleReply
-from crescando.protocol.vacuum import VacuumReply
 from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.branches import BranchReply
+from crescando.roles.protocol.messages import ExplainReply, PinReply, RetireRefused, SizeReply, WatchReply
+from crescando.roles.protocol.migration import ProgressReply
+from crescando.roles.protocol.requests import GroupsPage, MultiPartRead, ResultPage
+from crescando.roles.protocol.samples import SampleReply
+from crescando.roles.protocol.vacuum import VacuumReply
 from crescando.types import Position, ProcessId
 
 DirectReply = (

@@ -18,7 +18,6 @@ from itertools import groupby
 from crescando.compute.statement.shape import encode_call, encode_parameters, encode_shapes
 from crescando.engine.base import Partials, Results, Rows
 from crescando.errors import ReadLostError
-from crescando.protocol.requests import Request
 from crescando.roles.client.reads.attempts import (
     DEADLINE_S,
     RETRIES_EXHAUSTED,
@@ -34,6 +33,7 @@ from crescando.roles.client.tracking.in_flight_batches import READ, SentBatch
 from crescando.roles.client.tracking.reassembly import ReadReply
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.requests import Request
 from crescando.routing.batch import HEADER_BYTES, Message, submission
 from crescando.routing.ecast.messages import ReadRefused, SnapshotReadRequest
 from crescando.types import MessageKind, ProcessId

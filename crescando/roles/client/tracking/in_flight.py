@@ -19,7 +19,8 @@ from crescando.engine.base import Failed
 from crescando.engine.read_failures import failed_at
 from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
-from crescando.protocol.requests import (
+from crescando.roles.client.tracking.records import Completion
+from crescando.roles.protocol.requests import (
     GroupsPage,
     MultiPartRead,
     ReadOutcome,
@@ -27,7 +28,6 @@ from crescando.protocol.requests import (
     ResultPage,
     WriteOutcome,
 )
-from crescando.roles.client.tracking.records import Completion
 from crescando.types import KeyRange, Position, Scope
 
 READ = Kind.READ

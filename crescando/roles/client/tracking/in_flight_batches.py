@@ -13,10 +13,10 @@ from collections.abc import Container, Iterator, Sequence
 from crescando.engine.base import Partials, Rows
 from crescando.engine.write_results import WriteReport, Written
 from crescando.process import earliest
-from crescando.protocol.requests import Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight import InFlight, coverage
 from crescando.roles.client.tracking.reassembly import ReadReply, contents_of
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenRequest
+from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.routing.base import Routes
 from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, Scope

@@ -25,12 +25,12 @@ from crescando.compute.statement.shape import (
     encode_parameters,
     encode_shapes,
 )
-from crescando.protocol.commits import CERTIFIED
-from crescando.protocol.feeds import CUT
-from crescando.protocol.loads import ORDERED_CHUNK
-from crescando.protocol.requests import BatchStep, Request, RequestBatch
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, SentBatch
 from crescando.roles.client.tracking.records import TokenBatch
+from crescando.roles.protocol.commits import CERTIFIED
+from crescando.roles.protocol.feeds import CUT
+from crescando.roles.protocol.loads import ORDERED_CHUNK
+from crescando.roles.protocol.requests import BatchStep, Request, RequestBatch
 from crescando.routing.batch import GROWS, I64, U8, U32, U64, Submission, offsets_of
 from crescando.types import MessageKind, ProcessId, Scope
 

@@ -12,7 +12,7 @@ from itertools import repeat
 import msgspec
 
 from crescando.engine.base import Partials, Rows
-from crescando.protocol.requests import GroupBlock, GroupsPage, ResultBlock, ResultPage, SinglePageRead
+from crescando.roles.protocol.requests import GroupBlock, GroupsPage, ResultBlock, ResultPage, SinglePageRead
 from crescando.types import ProcessId
 
 

@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from crescando.compute.statement.shape import Kind
-from crescando.protocol.requests import Isolation, ReadOutcome, Request, RequestBatch, WriteOutcome
+from crescando.roles.protocol.requests import Isolation, ReadOutcome, Request, RequestBatch, WriteOutcome
 
 _READ = Kind.READ
 

@@ -18,7 +18,8 @@ from typing import Any
 
 from crescando.common.scopes import common
 from crescando.process import earliest
-from crescando.protocol.migration import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.migration import (
     FetchParts,
     ProgressReply,
     ProgressRequest,
@@ -28,7 +29,6 @@ from crescando.protocol.migration import (
     TransferPart,
     TransferUnknown,
 )
-from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
 from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
 from crescando.roles.storage.bulk.migration_worker import (

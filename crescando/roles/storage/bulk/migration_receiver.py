@@ -16,9 +16,10 @@ from collections import deque
 
 from crescando.compute.statement.load_steps import LoadStep
 from crescando.process import earliest
-from crescando.protocol.codec import decode
-from crescando.protocol.loads import LateChunk
-from crescando.protocol.migration import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.codec import decode
+from crescando.roles.protocol.loads import LateChunk
+from crescando.roles.protocol.migration import (
     CopyProgress,
     FetchParts,
     Fragment,
@@ -27,7 +28,6 @@ from crescando.protocol.migration import (
     TransferId,
     TransferPart,
 )
-from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import Chunk, ImportChunks, ShadowState
 from crescando.roles.storage.bulk.staging import step_of
 from crescando.routing.control import DropChange, Ready

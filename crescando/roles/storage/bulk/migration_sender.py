@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 
 from crescando.engine.base import BucketSums
-from crescando.protocol.codec import encode
-from crescando.protocol.migration import (
+from crescando.roles.protocol.codec import encode
+from crescando.roles.protocol.migration import (
     CopyProgress,
     FetchParts,
     Fragment,

@@ -42,8 +42,8 @@ from crescando.engine.base import (
     is_segment_engine,
 )
 from crescando.errors import InvariantError
-from crescando.protocol.migration import TransferId
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.migration import TransferId
 from crescando.roles.storage.feeds import Feeds
 from crescando.schema import TableSchema
 from crescando.types import Scope

@@ -7,8 +7,8 @@ from typing import NamedTuple, cast
 
 from crescando.engine.base import PinnedRead, ReadFault, RestartedError, StreamingRead, Strips
 from crescando.errors import StatementError
-from crescando.protocol.narrowing import narrowed
-from crescando.protocol.pins import FetchPinned, PinFault, PinnedRows
+from crescando.roles.protocol.narrowing import narrowed
+from crescando.roles.protocol.pins import FetchPinned, PinFault, PinnedRows
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 
 PAGE_BYTES = 4 << 20

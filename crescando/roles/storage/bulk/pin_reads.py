@@ -9,9 +9,9 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from crescando.protocol.messages import PINNED_NUMBERS, ReadPinned
-from crescando.protocol.pins import PinFault
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import PINNED_NUMBERS, ReadPinned
+from crescando.roles.protocol.pins import PinFault
 from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork
 from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.deliveries import DeliveryDecoder

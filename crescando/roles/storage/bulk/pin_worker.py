@@ -30,7 +30,7 @@ from crescando.compute.statement.shape import JoinShape, Shape
 from crescando.engine.base import Cancelled, CapabilityError, DeferredScan, Engine, PinnedTables, Results
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.errors import StatementError
-from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
+from crescando.roles.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.roles.storage.bulk.paged_read import RESTARTED, PagedRead
 from crescando.schema import TableSchema

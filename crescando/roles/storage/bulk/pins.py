@@ -35,8 +35,9 @@ import msgspec
 from crescando.common.scopes import covers, merged
 from crescando.compute.statement.shape import JoinShape, Shape, decode_parameters
 from crescando.errors import LOAD_GONE
-from crescando.protocol.messages import PinReply, PinRequest
-from crescando.protocol.pins import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import PinReply, PinRequest
+from crescando.roles.protocol.pins import (
     CLOSED,
     LEASE_S_MAX,
     STRIPS_MAX,
@@ -54,7 +55,6 @@ from crescando.protocol.pins import (
     ReleasePin,
     RenewPin,
 )
-from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.pin_worker import (
     MEMORY_HINT,
     FetchJob,

@@ -13,7 +13,7 @@ from crescando.engine.base import Engine
 from crescando.engine.memory import Reservation
 from crescando.engine.preparing import Branch, PreparingEngine, Statement, can_prepare
 from crescando.errors import QueryMemoryError
-from crescando.protocol.branches import State
+from crescando.roles.protocol.branches import State
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
 

@@ -22,7 +22,7 @@ import msgspec
 from crescando.catalog.hidden import intended_name
 from crescando.compute.statement.shape import decode_parameters
 from crescando.engine.preparing import LongTable, Statement
-from crescando.protocol.branches import (
+from crescando.roles.protocol.branches import (
     LEASE_S,
     POLL_S,
     WAIT_S,

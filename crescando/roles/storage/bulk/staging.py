@@ -42,7 +42,8 @@ from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.base import Failed
 from crescando.errors import LOAD_GONE
 from crescando.process import earliest
-from crescando.protocol.loads import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.loads import (
     CHUNK_BYTES_MAX,
     RESTORE_JOB,
     ChunkAck,
@@ -54,8 +55,7 @@ from crescando.protocol.loads import (
     StagingReply,
     StagingRequest,
 )
-from crescando.protocol.requests import LOAD_REPEAT, load_digest
-from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.routing.control import CloseLoad, HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.store import StoreConfig

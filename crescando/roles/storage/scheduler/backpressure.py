@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import UNLIMITED
+from crescando.roles.protocol.requests import REQUEST_BYTES_MAX
 
 MEASURE_S = 0.25
 """Interval between measurements far from the watermark; each visits every segment."""

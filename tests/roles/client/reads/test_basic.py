@@ -20,8 +20,6 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.protocol.messages import BasicRefused, CancelReads, Inquire, InquiryReply, ReadBasic
-from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
 from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S, ConfigCache
@@ -31,6 +29,8 @@ from crescando.roles.client.reads.proximity import Proximity
 from crescando.roles.client.suspicion import Suspicions
 from crescando.roles.client.tracking.records import TokenBatch, WriteBarrier
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.messages import BasicRefused, CancelReads, Inquire, InquiryReply, ReadBasic
+from crescando.roles.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
 from crescando.routing.ecast.messages import (

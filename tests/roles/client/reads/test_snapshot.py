@@ -14,12 +14,12 @@ from crescando.compute.statement.shape import Column, decode_call, decode_shapes
 from crescando.engine.base import Failed, Results, Rows
 from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedError
 from crescando.process import Output
-from crescando.protocol.requests import ReadOutcome, SchemaChanged
 from crescando.roles.client.reads.attempts import DEADLINE_S, RETRY_S, TIMEOUT_S
 from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.reads.snapshot import PAUSE_S, SnapshotReader
 from crescando.roles.client.tracking.reassembly import replies_of
 from crescando.roles.limits import ClientLimits
+from crescando.roles.protocol.requests import ReadOutcome, SchemaChanged
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import HEADER_BYTES
 from crescando.routing.ecast.messages import QuorumStatus, ReadRefused, SnapshotReadRequest

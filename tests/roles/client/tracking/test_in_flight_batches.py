@@ -12,10 +12,10 @@ import pytest
 from crescando.compute.statement.shape import Column, encode_call, encode_parameters
 from crescando.engine.base import Results, Rows
 from crescando.engine.write_results import Written, join_written
-from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable, SentBatch
 from crescando.roles.client.tracking.payload import ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenBatch
+from crescando.roles.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.client.test_core import ME, S0, Desk, keys_of, rows, written, wrote

@@ -7,9 +7,9 @@ from collections import deque
 import pytest
 
 from crescando.compute.statement.shape import ColumnRef, Kind, Projection, Shape
-from crescando.protocol.requests import Request
 from crescando.roles.client.tracking.payload import ENCODINGS_MAX, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch
+from crescando.roles.protocol.requests import Request
 from crescando.routing.batch import submission_error
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange, ProcessId

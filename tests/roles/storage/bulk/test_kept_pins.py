@@ -2,8 +2,8 @@
 
 import pytest
 
-from crescando.protocol.pins import KeepPin, PinFault, PinId
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.pins import KeepPin, PinFault, PinId
 from crescando.routing.rubberband import DropTable, Leave, Pin, Suspect, encode_message
 from tests.roles.storage.bulk.test_pins import PinDesk
 from tests.roles.storage.test_core import ALICE, BOB, add, insert, super_

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from crescando.engine.scan.engine import ScanEngine
-from crescando.protocol import codec as wire
-from crescando.protocol.migration import ProgressReply, ProgressRequest, TransferUnknown
 from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.migration import ProgressReply, ProgressRequest, TransferUnknown
 from crescando.routing.control import RenameColumn
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband import (

@@ -11,8 +11,9 @@ import pytest
 from crescando.compute.statement.shape import Kind, Shape, encode_parameters
 from crescando.engine import paging
 from crescando.engine.scan.bulk import pinned
-from crescando.protocol.messages import PinReply, PinRequest
-from crescando.protocol.pins import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.messages import PinReply, PinRequest
+from crescando.roles.protocol.pins import (
     FetchPinned,
     HoldingRequest,
     PinCommand,
@@ -24,7 +25,6 @@ from crescando.protocol.pins import (
     ReleasePin,
     RenewPin,
 )
-from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import pin_worker as pinning
 from crescando.roles.storage.bulk import pins
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge

@@ -13,7 +13,8 @@ from crescando.compute.statement.encoded_rows import EncodedRows
 from crescando.compute.statement.load_steps import Commit, LoadStep, Seal, Stage
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import Failed
-from crescando.protocol.loads import (
+from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.loads import (
     CHUNK_BYTES_MAX,
     ChunkAck,
     ChunkData,
@@ -25,8 +26,7 @@ from crescando.protocol.loads import (
     decode_chunk,
     encode_chunk,
 )
-from crescando.protocol.requests import LOAD_REPEAT, load_digest
-from crescando.roles.limits import StorageLimits
+from crescando.roles.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.storage.bulk.staging import (
     FAILED_ROUNDS_MAX,
     FETCH_S,

@@ -15,7 +15,7 @@ from crescando.consensus.base import AtomicBroadcast, BroadcastOutput
 from crescando.consensus.multipaxos.messages import Accept, Accepted, Promise
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import Output
-from crescando.protocol import codec as wire
+from crescando.roles.protocol import codec as wire
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.types import ProcessId
 from tests.testing.modelcheck.checker.scope import ExternalRequest, Fact, Facts, Observation

@@ -32,11 +32,11 @@ from crescando.engine import paging
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.join_rules import all_of, is_plain_test
 from crescando.expressions.binder.sizes import bytes_of
-from crescando.protocol.requests import ReadOutcome, Request
 from crescando.query.execute.joins.distributed import trees
 from crescando.query.execute.joins.distributed.trees import Schemas
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.transfer import SMALL_ROWS
+from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType, HashPartition, TableSchema
 from crescando.types import KeyRange
 

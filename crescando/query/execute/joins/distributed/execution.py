@@ -23,7 +23,6 @@ from crescando.compute.statement.row_errors import LargeResultError
 from crescando.compute.statement.shape import Column, Term
 from crescando.engine import paging
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.query.execute.group_passes import merged_page
 from crescando.query.execute.joins.binding import JoinRead
 from crescando.query.execute.joins.copies import Copy
@@ -37,6 +36,7 @@ from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader, Reading
 from crescando.query.execute.moves import Move
 from crescando.query.execute.transfer import is_surprise
+from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome, Request
 
 COPY_BYTES = 16 << 20
 """The size of a copy at which a pass aims."""

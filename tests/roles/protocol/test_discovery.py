@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from crescando.protocol.codec import decoder_for, encode
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.codec import decoder_for, encode
+from crescando.roles.protocol.discovery import (
     ChangeRouters,
     Describe,
     DiscoveryClient,

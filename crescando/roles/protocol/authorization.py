@@ -17,15 +17,15 @@ import msgspec
 
 from crescando.errors import RemoteProtocolError
 from crescando.process import Declaration
-from crescando.protocol.declarations import CLIENT, DEFAULT, ROUTER, STORAGE, SUPER
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.declarations import CLIENT, DEFAULT, ROUTER, STORAGE, SUPER
+from crescando.roles.protocol.discovery import (
     NODE,
     ChangeRouters,
     Recover,
     RemoveNode,
     Revoke,
 )
-from crescando.protocol.messages import (
+from crescando.roles.protocol.messages import (
     Retire,
 )
 from crescando.routing.batch import CONFIG, Submission, offsets_of, submission_error

@@ -32,18 +32,25 @@ from crescando.engine.preparing import LongTable, RowSample, SampledColumn
 from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
 from crescando.locking import messages as locks
-from crescando.protocol import codec as wire
-from crescando.protocol import discovery as description
-from crescando.protocol import loads as loading
-from crescando.protocol import messages as direct
-from crescando.protocol import migration as copying
-from crescando.protocol import pins as pinned
-from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
-from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare, Waiting
-from crescando.protocol.feeds import Changed
-from crescando.protocol.requests import Explanation
-from crescando.protocol.samples import SampleReply, SampleRequest
-from crescando.protocol.vacuum import VacuumReply, VacuumRequest
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol import discovery as description
+from crescando.roles.protocol import loads as loading
+from crescando.roles.protocol import messages as direct
+from crescando.roles.protocol import migration as copying
+from crescando.roles.protocol import pins as pinned
+from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol.branches import (
+    BranchReply,
+    EndPreparation,
+    Estimate,
+    LongTables,
+    Prepare,
+    Waiting,
+)
+from crescando.roles.protocol.feeds import Changed
+from crescando.roles.protocol.requests import Explanation
+from crescando.roles.protocol.samples import SampleReply, SampleRequest
+from crescando.roles.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.routing import events as happenings
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast

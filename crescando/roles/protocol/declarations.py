@@ -11,8 +11,15 @@ from crescando.consensus.multipaxos.plugin import MultiPaxos
 from crescando.consensus.plugin import Payloads
 from crescando.engine.base import Results
 from crescando.process import Declaration
-from crescando.protocol.branches import BranchReply, EndPreparation, Estimate, LongTables, Prepare, Waiting
-from crescando.protocol.discovery import (
+from crescando.roles.protocol.branches import (
+    BranchReply,
+    EndPreparation,
+    Estimate,
+    LongTables,
+    Prepare,
+    Waiting,
+)
+from crescando.roles.protocol.discovery import (
     NODE,
     ChangeRouters,
     Describe,
@@ -30,8 +37,8 @@ from crescando.protocol.discovery import (
     Startup,
     StartupRequest,
 )
-from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import (
+from crescando.roles.protocol.feeds import Changed
+from crescando.roles.protocol.loads import (
     ChunkAck,
     ChunkData,
     ChunkUnknown,
@@ -39,7 +46,7 @@ from crescando.protocol.loads import (
     StagingReply,
     StagingRequest,
 )
-from crescando.protocol.messages import (
+from crescando.roles.protocol.messages import (
     Attach,
     BasicRefused,
     CancelReads,
@@ -63,7 +70,7 @@ from crescando.protocol.messages import (
     Watch,
     WatchReply,
 )
-from crescando.protocol.migration import (
+from crescando.roles.protocol.migration import (
     FetchParts,
     ProgressReply,
     ProgressRequest,
@@ -71,9 +78,9 @@ from crescando.protocol.migration import (
     TransferPart,
     TransferUnknown,
 )
-from crescando.protocol.pins import PinId
-from crescando.protocol.samples import SampleReply, SampleRequest
-from crescando.protocol.vacuum import VacuumReply, VacuumRequest
+from crescando.roles.protocol.pins import PinId
+from crescando.roles.protocol.samples import SampleReply, SampleRequest
+from crescando.roles.protocol.vacuum import VacuumReply, VacuumRequest
 from crescando.routing.ecast import wire as ecast
 from crescando.routing.ecast.messages import (
     InstanceBatch,

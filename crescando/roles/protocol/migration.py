@@ -12,7 +12,7 @@ import msgspec
 
 from crescando.engine.base import BucketSums, EncodedChunk, Failed, StaleBuckets, TransferChunk
 from crescando.engine.write_results import Written
-from crescando.protocol.loads import LateChunk
+from crescando.roles.protocol.loads import LateChunk
 from crescando.routing.control import MessageId
 from crescando.types import ProcessId, Scope
 

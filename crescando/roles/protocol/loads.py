@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from crescando.compute.statement.load_steps import ATTEMPT_MAX, NUMBER_MAX, REMOVALS
-from crescando.protocol.requests import DIGEST_BYTES
+from crescando.roles.protocol.requests import DIGEST_BYTES
 from crescando.types import LoadId, ProcessId, Scope
 
 CHUNK_BYTES_MAX = 16 << 20

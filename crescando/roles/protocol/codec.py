@@ -19,9 +19,9 @@ from crescando.compute.columns.string_heap import StringArray
 from crescando.consensus.plugin import Payloads
 from crescando.errors import PluginError, RemoteProtocolError
 from crescando.process import Declaration
-from crescando.protocol.authorization import mark_denied, permits_of, senders_of
-from crescando.protocol.declarations import COMMON, DEFAULT, PAYLOADS, ROUTER
 from crescando.registry import Plugin
+from crescando.roles.protocol.authorization import mark_denied, permits_of, senders_of
+from crescando.roles.protocol.declarations import COMMON, DEFAULT, PAYLOADS, ROUTER
 from crescando.types import ProcessId
 
 _DTYPES = tuple(map(np.dtype, ("|b1", "|i1", "|u1", "<i2", "<i4", "<i8", "<u2", "<u4", "<u8", "<f4", "<f8")))
@@ -112,7 +112,7 @@ class WireCodec:
 
         The decoder refuses a message that the sender's role may not send, or that names another process as
         its sender. `denial` is the reason why the sender may not administer the cluster, or empty if it may;
-        see `crescando.protocol.authorization`.
+        see `crescando.roles.protocol.authorization`.
         """
         if (sender.role, receiver.role) not in self._permits:
             return None

@@ -14,8 +14,8 @@ import msgspec
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
 from crescando.process import NO_USAGE, Usage
-from crescando.protocol.pins import PinCommand, PinId, PinResponse
-from crescando.protocol.requests import Explanation
+from crescando.roles.protocol.pins import PinCommand, PinId, PinResponse
+from crescando.roles.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
 from crescando.routing.events import Event
 from crescando.types import KeyRange, Number, ProcessId, Scope

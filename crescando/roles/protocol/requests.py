@@ -19,8 +19,8 @@ from crescando.compute.statement.shape import Shape
 from crescando.engine.base import Explained
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
-from crescando.protocol.pins import PinReplicas
-from crescando.protocol.result_block import GroupBlock, ResultBlock, ResultPage
+from crescando.roles.protocol.pins import PinReplicas
+from crescando.roles.protocol.result_block import GroupBlock, ResultBlock, ResultPage
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 

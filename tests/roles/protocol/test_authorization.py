@@ -15,11 +15,11 @@ from crescando.routing.control import Compare, Finalize, Restore, SetMinReplicas
 pytest.importorskip("cryptography")
 
 from crescando.errors import CredentialsError
-from crescando.protocol import authorization as rights
-from crescando.protocol import codec as wire
-from crescando.protocol.authorization import PERMITS
-from crescando.protocol.discovery import ChangeRouters
-from crescando.protocol.messages import Retire
+from crescando.roles.protocol import authorization as rights
+from crescando.roles.protocol import codec as wire
+from crescando.roles.protocol.authorization import PERMITS
+from crescando.roles.protocol.discovery import ChangeRouters
+from crescando.roles.protocol.messages import Retire
 from crescando.routing.base import Refusal
 from crescando.routing.control import Command, Denied, DropChange, DropTable, Join, MessageId
 from crescando.routing.ecast.messages import RouteRequest

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from crescando.compute.statement.shape import Column
-from crescando.protocol.narrowing import ROWS_MIN, narrowed, widened
+from crescando.roles.protocol.narrowing import ROWS_MIN, narrowed, widened
 from crescando.schema import DataType
 
 INTEGERS = [(127, 1), (-128, 1), (128, 2), (-32769, 4), (2**31 - 1, 4), (2**31, 8), (-(2**63), 8)]

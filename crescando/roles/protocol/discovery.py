@@ -16,9 +16,9 @@ import msgspec
 
 from crescando.levels import FIRST_LEVEL
 from crescando.process import Output
-from crescando.protocol.branches import PreparationProgress
-from crescando.protocol.findings import Findings, LogEnd
 from crescando.registry import Plugin
+from crescando.roles.protocol.branches import PreparationProgress
+from crescando.roles.protocol.findings import Findings, LogEnd
 from crescando.routing.comparison import Difference
 from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Roster, Standing
 from crescando.types import Number, ProcessId

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import column_from_list
-from crescando.protocol.result_block import FEW_ROWS, SLICE_ROWS, SLICES_MAX, ResultBlock
+from crescando.roles.protocol.result_block import FEW_ROWS, SLICE_ROWS, SLICES_MAX, ResultBlock
 from crescando.schema import ColumnDef, DataType
 from tests.scale import quick_cases
 
