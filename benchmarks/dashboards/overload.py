@@ -24,7 +24,7 @@ from benchmarks.dashboards.writes import writing
 from benchmarks.follow.systems import restarted
 from benchmarks.mixes import whole_decks
 from benchmarks.report import progress
-from crescando.memory.host_memory import VARIABLE
+from crescando.client.memory.host_memory import VARIABLE
 
 HEAVY = "symmetric aggregate", "large groups", "a relationship", "multiplies", "to themselves", "rollup"
 """Parts of the names of the statements that need the most memory."""

@@ -23,7 +23,7 @@ from benchmarks.refresh.counters import Metrics
 from benchmarks.refresh.measure import WITHOUT_REUSE
 from benchmarks.refresh.sales import refreshes, workload
 from benchmarks.report import progress
-from crescando.memory.host_memory import VARIABLE
+from crescando.client.memory.host_memory import VARIABLE
 
 VIEWS = 4
 """The consecutive refreshes of one visit to a dashboard."""

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.memory.pool import bytes_of
+from crescando.client.memory.pool import bytes_of
 from crescando.schema import DataType
 
 # Control characters except newline, line separators, bidirectional overrides and surrogates.

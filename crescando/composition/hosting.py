@@ -17,6 +17,7 @@ from functools import partial
 from time import sleep
 from typing import TYPE_CHECKING, Any, cast
 
+from crescando.client.memory.pool import POOL
 from crescando.common.clock import perf_counter
 from crescando.common.logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
@@ -28,7 +29,6 @@ from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.engine.parallel import Workers
 from crescando.errors import CrescandoError, DiskError
-from crescando.memory.pool import POOL
 from crescando.process import ProcessCore
 from crescando.roles.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage

@@ -6,8 +6,8 @@ fraction of the limit, the *watermark*, writes that add data are refused. `hosti
 
 from __future__ import annotations
 
-from crescando.memory import host_memory
-from crescando.memory.pool import POOL
+from crescando.client.memory import host_memory
+from crescando.client.memory.pool import POOL
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 
 RESERVED_BYTES = 96 << 20

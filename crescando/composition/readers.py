@@ -19,6 +19,7 @@ from typing import Any
 
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
+from crescando.client.memory.pool import RETRY_S
 from crescando.common.clock import time
 from crescando.common.threads import StoreThread, in_one_step, new_mutex
 from crescando.engine.base import Partials, Rows
@@ -26,7 +27,6 @@ from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.execution import Execution
-from crescando.memory.pool import RETRY_S
 from crescando.roles.protocol.requests import (
     GroupBlock,
     GroupsPage,

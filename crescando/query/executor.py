@@ -35,6 +35,7 @@ from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, checked_timeout, wait, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
+from crescando.client.memory.guard import ClientGuard
 from crescando.common.signals import ends_work, refuse_blocking
 from crescando.common.threads import CANNOT_WAIT, Future, cannot_wait
 from crescando.compute.functions import plugins
@@ -55,7 +56,6 @@ from crescando.errors import (
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
-from crescando.memory.guard import ClientGuard
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.cut import plan_select

@@ -13,6 +13,7 @@ from crescando.client.bulk import snapshot_pages
 from crescando.client.bulk.pin import bind_read
 from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.futures.waiting import wait
+from crescando.client.memory.pool import POOL
 from crescando.engine.scan.pins import ScanPin
 from crescando.errors import (
     ConflictError,
@@ -22,7 +23,6 @@ from crescando.errors import (
     SnapshotExpiredError,
     StatementError,
 )
-from crescando.memory.pool import POOL
 from crescando.roles.storage.bulk import pin_worker
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.tiny_pages import tiny_pages

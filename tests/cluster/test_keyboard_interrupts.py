@@ -15,10 +15,10 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.client.memory.guard import ClientGuard
 from crescando.composition import readers
 from crescando.compute.guard import GUARD, IS_DIVISIBLE
 from crescando.compute.kernels import grouping
-from crescando.memory.guard import ClientGuard
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
 from tests.transactions.test_interrupts import interrupted

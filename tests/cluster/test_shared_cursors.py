@@ -11,9 +11,9 @@ import crescando
 from crescando import dbapi
 from crescando.client.bulk import snapshot_pages
 from crescando.client.data import spool
+from crescando.client.memory.pool import POOL
 from crescando.engine import paging
 from crescando.errors import ReadCancelledError, ReadFailedError
-from crescando.memory.pool import POOL
 from tests.cluster.test_shared import holder_process
 from tests.cluster.test_streams import pages_of
 

@@ -20,6 +20,7 @@ from crescando import dbapi
 from crescando.client.bulk import part_reader, snapshot_pages
 from crescando.client.data import room
 from crescando.client.execution.answer_stream import AnswerStream
+from crescando.client.memory.pool import POOL
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.engine import paging
 from crescando.engine.scan.programs.facts import OutdatedError
@@ -34,7 +35,6 @@ from crescando.errors import (
     StatementError,
     TransactionTooLargeError,
 )
-from crescando.memory.pool import POOL
 from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
 from crescando.transactions import write_paths

@@ -11,13 +11,13 @@ import pytest
 
 import crescando
 from crescando.client.bulk import part_reader
+from crescando.client.memory import host_memory
+from crescando.client.memory import pool as memory_pool
+from crescando.client.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.compute import guard
 from crescando.compute.expressions import batches
 from crescando.compute.functions import vectors
 from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledError, ReadFailedError
-from crescando.memory import host_memory
-from crescando.memory import pool as memory_pool
-from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits

@@ -11,15 +11,15 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.client.memory import host_memory
+from crescando.client.memory import pool as memory_pool
+from crescando.client.memory.guard import ClientGuard
+from crescando.client.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.compute import guard
 from crescando.compute.functions import FUNCTIONS
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.read.collector import Collector
 from crescando.errors import DeadlineError, QueryMemoryError
-from crescando.memory import host_memory
-from crescando.memory import pool as memory_pool
-from crescando.memory.guard import ClientGuard
-from crescando.memory.pool import MARGIN_BYTES_MIN, POOL
 from crescando.query.execute.running import StatementRun
 from tests.engine.compiled import using
 from tests.scale import quick_cases, quick_cover

@@ -28,6 +28,9 @@ from crescando.client.data.spool import Spool
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Deadline, within
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.memory import host_memory
+from crescando.client.memory.guard import ClientGuard
+from crescando.client.memory.pool import POOL
 from crescando.common.clock import time
 from crescando.common.scopes import covers, merged
 from crescando.common.threads import Future
@@ -42,9 +45,6 @@ from crescando.errors import (
     ReadLostError,
     SnapshotExpiredError,
 )
-from crescando.memory import host_memory
-from crescando.memory.guard import ClientGuard
-from crescando.memory.pool import POOL
 from crescando.roles.protocol.pins import PinHolding, PinnedPart, PinReplicas
 from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING, KeyRange, ProcessId

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando.client.data.paged import Page
+from crescando.client.memory.guard import ClientGuard
+from crescando.client.memory.pool import POOL
 from crescando.compute import guard
-from crescando.memory.guard import ClientGuard
-from crescando.memory.pool import POOL
 from crescando.roles.protocol.narrowing import widened_bytes
 
 _OBJECT_BYTES = 56

@@ -11,6 +11,7 @@ from crescando.client.locks.foreign import examine_everywhere, remote_locks
 from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
+from crescando.client.memory.row_memory import LOCKS_PER_CLAIM, claim_locks
 from crescando.common.clock import time
 from crescando.compute import guard
 from crescando.errors import ConflictError, ReadCancelledError
@@ -27,7 +28,6 @@ from crescando.locking.queues import (
     TableWait,
     Wait,
 )
-from crescando.memory.row_memory import LOCKS_PER_CLAIM, claim_locks
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
 

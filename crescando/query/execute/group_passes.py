@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.memory.pool import POOL
 from crescando.compute import guard
 from crescando.compute.columns.sort_keys import KEY_MIN
 from crescando.compute.expressions.aggregate import States, count_states, finish
@@ -23,7 +24,6 @@ from crescando.compute.statement.shape import Apply, Column, Parameter, Shape, w
 from crescando.engine.base import Partials
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
 from crescando.errors import QueryMemoryError
-from crescando.memory.pool import POOL
 from crescando.roles.protocol.requests import GroupBlock, GroupsPage, MultiPartRead, ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.types import FULL_RING

@@ -12,6 +12,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Resent, merged_groups
+from crescando.client.memory.pool import POOL, SMALL_BYTES
 from crescando.compute.expressions.values import from_column, sort_keys
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape
@@ -30,7 +31,6 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
-from crescando.memory.pool import POOL, SMALL_BYTES
 from crescando.query.execute.late_sort_keys import sort_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues

@@ -11,10 +11,10 @@ from crescando.client.execution.handles import PENDING, ReadHandle
 from crescando.client.execution.local_rows import LocalGroups
 from crescando.client.futures.waiting import Steps
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.memory.guard import ClientGuard
 from crescando.common.threads import Future
 from crescando.engine.budget import INLINE
 from crescando.errors import ReadCancelledError
-from crescando.memory.guard import ClientGuard
 from crescando.roles.protocol.requests import ReadOutcome
 from crescando.sql.clock import carried
 

@@ -16,11 +16,11 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
+from crescando.client.memory.row_memory import claim_rows
 from crescando.compute.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
 from crescando.locking.modes import LockMode
-from crescando.memory.row_memory import claim_rows
 from crescando.query.cut import plan_part
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan

@@ -10,12 +10,12 @@ from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.memory.guard import ClientGuard
 from crescando.errors import (
     DeadlineError,
     TableChangedError,
     TransactionTooLargeError,
 )
-from crescando.memory.guard import ClientGuard
 from crescando.query.execute.running import StatementRun
 from crescando.query.writes.staged import large_change
 from crescando.query.writes.table_lock import exclude_writers

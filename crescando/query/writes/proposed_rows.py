@@ -17,12 +17,12 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.checks import BoundCheck
 from crescando.client.integrity.key_changes import KeyChanges, columns_of, without_nulls
 from crescando.client.integrity.keys import ComputedKey
+from crescando.client.memory.guard import ClientGuard
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.row_keys import identifying_key
 from crescando.compute.statement.shape import Column
 from crescando.expressions.expression import Expr, with_columns
 from crescando.expressions.functions import all_of
-from crescando.memory.guard import ClientGuard
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

@@ -13,6 +13,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
+from crescando.client.memory.guard import ClientGuard
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
@@ -28,7 +29,6 @@ from crescando.expressions.binder.template import Template
 from crescando.expressions.draws import has_draws
 from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.values.columns import concatenate, take
-from crescando.memory.guard import ClientGuard
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder

@@ -13,10 +13,10 @@ from typing import Any
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps
+from crescando.client.memory.pool import POOL
 from crescando.common.threads import Future
 from crescando.compute.guard import BATCH_BYTES
 from crescando.errors import MEMORY_FULL, MemoryFullError, QueryMemoryError
-from crescando.memory.pool import POOL
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ReferencePartition
 from crescando.transactions.atomic.infallible import is_by_key

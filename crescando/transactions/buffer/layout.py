@@ -21,6 +21,7 @@ from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
 from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
+from crescando.client.memory.row_memory import claim_rows
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.row_hash import hash_each, hash_rows
 from crescando.compute.statement.partition import carries_positions, position_of, with_positions
@@ -46,7 +47,6 @@ from crescando.compute.statement.shape import (
 )
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.parameters import literal_type
-from crescando.memory.row_memory import claim_rows
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength

@@ -25,6 +25,7 @@ from crescando.client.execution.local_rows import columns_of, outcome_of, output
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
+from crescando.client.memory.row_memory import claim_rows
 from crescando.compute import guard
 from crescando.compute.expressions.row_hash import hash_each
 from crescando.compute.scalar.terms import compile_term, prepare_assignment, smallest_cause
@@ -33,7 +34,6 @@ from crescando.compute.statement.row_errors import LargeResultError, read_failed
 from crescando.compute.statement.shape import Kind, Shape, Term, with_options
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, TransactionTooLargeError
-from crescando.memory.row_memory import claim_rows
 from crescando.roles.protocol.commits import CONFLICT_MESSAGE
 from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.sql.tree import LockStrength

@@ -15,6 +15,7 @@ from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.generated import nulls
 from crescando.client.integrity.key_changes import Columns
+from crescando.client.memory.guard import ClientGuard
 from crescando.compute.expressions.casts import domain_errors
 from crescando.compute.expressions.values import merge_errors, to_column
 from crescando.compute.statement.functions import Cause
@@ -23,7 +24,6 @@ from crescando.compute.statement.shape import Apply, Column, ColumnRef, Kind, Pr
 from crescando.engine.validate import columns_of, terms_of
 from crescando.engine.write_results import Count
 from crescando.expressions.values.columns import concatenate
-from crescando.memory.guard import ClientGuard
 from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.transactions.commit.fences import fenced_rows

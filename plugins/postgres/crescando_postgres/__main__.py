@@ -17,8 +17,8 @@ from functools import partial
 from typing import Any
 
 import crescando
+from crescando.client.memory import host_memory
 from crescando.errors import CrescandoError, DiskError, SpecError
-from crescando.memory import host_memory
 from crescando.spec import ClusterSpec
 from crescando_postgres import auth, service
 from crescando_postgres.activity import options as monitoring

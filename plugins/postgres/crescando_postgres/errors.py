@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from crescando import errors
 from crescando.catalog.names import PUBLIC, SCHEMA, Namespace, namespace_of
 from crescando.catalog.user_types import DOMAIN_CHECK
+from crescando.client.memory.pool import MEMORY_DENIED
 from crescando.common.logs import get_logger
 from crescando.compute.functions import Cause
 from crescando.locking.queues import Activity
-from crescando.memory.pool import MEMORY_DENIED
 from crescando.schema import DataType, TableSchema
 from crescando.sql.search_path import SearchPath
 

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TypeVar
 
+from crescando.client.memory.pool import POOL
 from crescando.errors import ReadFailedError
-from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.cancellation import Cancellation
 
 T = TypeVar("T")

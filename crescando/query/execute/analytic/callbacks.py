@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any
 
 from crescando.client.data.column_rows import ValueRows
+from crescando.client.memory.guard import ClientGuard
 from crescando.common.cgroups import usable_cores
 from crescando.compute.guard import UNCLAIMED_BYTES
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import NO_MEMORY
 from crescando.compute.statement.shape import Apply, ColumnRef
 from crescando.errors import QueryMemoryError, ReadFailedError
-from crescando.memory.guard import ClientGuard
 from crescando.query.execute.analytic import lists, short_batches
 from crescando.query.execute.analytic.exchange import array_of, value_of
 from crescando.query.execute.analytic.partition_sizes import PartitionSizes

@@ -16,6 +16,8 @@ from typing import Any, NamedTuple
 
 from crescando.client.data.answer import Answer
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.client.memory.guard import ClientGuard
+from crescando.client.memory.pool import POOL, PoolReservation, revocation
 from crescando.common.cgroups import usable_cores
 from crescando.common.clock import time
 from crescando.compute.expressions.aggregate import column_bytes
@@ -26,8 +28,6 @@ from crescando.compute.statement.row_errors import read_failed
 from crescando.compute.statement.shape import Column
 from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
-from crescando.memory.guard import ClientGuard
-from crescando.memory.pool import POOL, PoolReservation, revocation
 from crescando.query.execute.analytic import (
     lists,
     long_values,

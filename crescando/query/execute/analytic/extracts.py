@@ -17,6 +17,7 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.futures.waiting import Deadline
+from crescando.client.memory.pool import POOL
 from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.statement.row_keys import without_row_key
 from crescando.compute.statement.shape import Column
@@ -25,7 +26,6 @@ from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import Expr
 from crescando.expressions.values.columns import column_from_list
-from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.system_tables import session_columns
 from crescando.query.execute.plans import RequestBuilder

@@ -7,10 +7,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crescando.client.memory import host_memory
+from crescando.client.memory.pool import POOL
 from crescando.common.threads import Mutex
 from crescando.errors import ReadCancelledError, ReadFailedError
-from crescando.memory import host_memory
-from crescando.memory.pool import POOL
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY
 from crescando.query.execute.analytic.threads import THREADS
 

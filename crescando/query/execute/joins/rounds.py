@@ -19,13 +19,13 @@ from crescando.client.execution.merge import Finish
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.memory.guard import ClientGuard
 from crescando.compute.guard import GUARD
 from crescando.compute.statement.relations import JoinRefusedError, Lack
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.compute.statement.shape import encode_parameters
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.sizes import are_short, checked_size
-from crescando.memory.guard import ClientGuard
 from crescando.query.execute.joins.copies import LARGE_BYTES
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.joins.reader import Reader, Reading

@@ -11,8 +11,8 @@ from typing import Any
 from crescando import Answer, AnswerStream
 from crescando.client.data.room import require_room
 from crescando.client.execution.sql_types import Fetches
+from crescando.client.memory.pool import bytes_of
 from crescando.errors import CrescandoError
-from crescando.memory.pool import bytes_of
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
 

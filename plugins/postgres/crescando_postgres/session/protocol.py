@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando import Answer
-from crescando.memory.pool import POOL, bytes_of
+from crescando.client.memory.pool import POOL, bytes_of
 from crescando.sql.parser.control import Control
 from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import ScriptStatement, located_statements

@@ -11,13 +11,13 @@ import pyarrow as pa
 import pytest
 
 import crescando
+from crescando.client.memory.pool import POOL
 from crescando.composition.readers import YOUNG_WORK, LoggedScan, Readers, ReplicaScan
 from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.reuse import awaiting, refresh
 from crescando.errors import QueryMemoryError
-from crescando.memory.pool import POOL
 from crescando.roles.storage.scheduler.deferred import Slice
 from tests.composition.direct_scans import through_the_log
 from tests.engine.compiled import using

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from crescando.client.memory.pool import POOL
 from crescando.errors import ConfigError, ReadCancelledError, ReadFailedError
-from crescando.memory.pool import POOL
 from crescando.query.execute.analytic import database, memory_limit
 from crescando.query.execute.analytic.admission import OUT_OF_MEMORY, RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation

@@ -10,8 +10,8 @@ from math import inf
 from operator import attrgetter
 from queue import Empty, SimpleQueue
 
+from crescando.client.memory.entry import SMALL_BYTES, Entry
 from crescando.common.threads import in_one_step
-from crescando.memory.entry import SMALL_BYTES, Entry
 
 INTERVAL_S = 0.01
 """A query allocates some tens of megabytes in this time, which the pool's margin covers."""

@@ -2,12 +2,12 @@
 
 import pytest
 
+from crescando.client.memory import pool as memory_pool
+from crescando.client.memory.backstop import REVOKING_S
+from crescando.client.memory.pool import MARGIN_BYTES_MIN
 from crescando.engine.memory import NoRoomError
 from crescando.errors import QueryMemoryError
-from crescando.memory import pool as memory_pool
-from crescando.memory.backstop import REVOKING_S
-from crescando.memory.pool import MARGIN_BYTES_MIN
-from tests.memory.test_pool import MIB, Host
+from tests.client.memory.test_pool import MIB, Host
 
 
 @pytest.fixture

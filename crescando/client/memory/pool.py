@@ -28,6 +28,10 @@ from contextlib import contextmanager
 from math import inf
 from typing import NamedTuple
 
+from crescando.client.memory import heap, host_memory
+from crescando.client.memory.backstop import Backstop, Watcher
+from crescando.client.memory.entry import SMALL_BYTES as SMALL_BYTES
+from crescando.client.memory.entry import Entry
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
 from crescando.compute.expressions.aggregate import column_bytes
@@ -36,10 +40,6 @@ from crescando.compute.statement.row_errors import NO_MEMORY
 from crescando.compute.statement.shape import Column
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
 from crescando.errors import QueryMemoryError
-from crescando.memory import heap, host_memory
-from crescando.memory.backstop import Backstop, Watcher
-from crescando.memory.entry import SMALL_BYTES as SMALL_BYTES
-from crescando.memory.entry import Entry
 
 LEADERS, SHARED_BYTES_MAX = 2, 512 << 20
 

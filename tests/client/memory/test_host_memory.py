@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
+from crescando.client.memory import host_memory
 from crescando.composition.memory_budget import RESERVED_BYTES, MemoryBudget, default_bytes
 from crescando.errors import ConfigError
-from crescando.memory import host_memory
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 
 

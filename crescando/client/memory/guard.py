@@ -7,9 +7,9 @@ from threading import get_ident
 from traceback import clear_frames
 from typing import Any, TypeVar
 
+from crescando.client.memory.pool import POOL, PoolReservation
 from crescando.compute.guard import GUARD, call_with
 from crescando.errors import DeadlineError, QueryMemoryError, ReadCancelledError
-from crescando.memory.pool import POOL, PoolReservation
 
 T = TypeVar("T")
 

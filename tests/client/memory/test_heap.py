@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from crescando.memory import heap
+from crescando.client.memory import heap
 
 
 def resident_kib():

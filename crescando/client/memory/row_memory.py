@@ -5,7 +5,7 @@ The steps of a statement also run in the store's thread, which has no guard and 
 
 from __future__ import annotations
 
-from crescando.memory.pool import POOL
+from crescando.client.memory.pool import POOL
 
 LOCKS_PER_CLAIM = 1 << 14
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from crescando.client.memory import host_memory
+from crescando.client.memory import pool as memory_pool
+from crescando.client.memory.pool import MARGIN_BYTES_MIN, SENDING_S, SETTLING_S, MemoryPool
 from crescando.engine.memory import NoRoomError
 from crescando.errors import ConfigError, QueryMemoryError
-from crescando.memory import host_memory
-from crescando.memory import pool as memory_pool
-from crescando.memory.pool import MARGIN_BYTES_MIN, SENDING_S, SETTLING_S, MemoryPool
 
 MIB = 1 << 20
 
