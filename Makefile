@@ -28,16 +28,16 @@ SQL_TESTS := tests/query tests/sql $(call SERVER_TESTS,binder correlated_keys cu
 	follow_functions follow_queries groups locked_rows long_lists mixed_types query_forms remainders reporting_forms \
 	resolution row_order spellings ties write_inputs writes)
 
-PLACEMENT_SAMPLE := tests/query/test_unique_conflicts.py tests/transactions/constraints/test_enforcement.py \
+PLACEMENT_SAMPLE := tests/query/test_unique_conflicts.py tests/client/transactions/constraints/test_enforcement.py \
 	tests/cluster/test_load_nulls.py
-PLACEMENT_TESTS := tests/transactions tests/query/writes tests/client/bulk tests/files/test_load.py tests/spark/test_write.py \
+PLACEMENT_TESTS := tests/client/transactions tests/query/writes tests/client/bulk tests/files/test_load.py tests/spark/test_write.py \
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths single_rows statements unique_conflicts) \
 	$(patsubst %,tests/query/ddl/test_%.py,computed_rules defaults supplied_keys) \
 	$(patsubst %,tests/cluster/test_%.py,feeds load_nulls loads) \
 	$(call SERVER_TESTS,constraints copy ddl_transactions locked_rows locks writes)
 
-BRANCH_SAMPLE := tests/transactions/test_row_locks.py tests/transactions/constraints/test_enforcement.py tests/query/test_atomic.py
-BRANCH_TESTS := tests/query/writes tests/query/ddl tests/transactions tests/engine/scan/programs/reuse \
+BRANCH_SAMPLE := tests/client/transactions/test_row_locks.py tests/client/transactions/constraints/test_enforcement.py tests/query/test_atomic.py
+BRANCH_TESTS := tests/query/writes tests/query/ddl tests/client/transactions tests/engine/scan/programs/reuse \
 	tests/interrupts tests/durability/test_power_failures.py \
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
 	$(patsubst %,tests/cluster/test_%.py,alteration feeds) $(call SERVER_TESTS,ddl_rollback ddl_transactions writes)
@@ -102,7 +102,7 @@ test-thresholds: kernels ## Run the SQL tests with thresholds that give small ta
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
 
 test-pages: kernels ## Run the SQL tests with pages so small that every result is streamed
-	$(PYTEST) -p tests.tiny_pages $(SQL_TESTS) tests/dbapi tests/transactions
+	$(PYTEST) -p tests.tiny_pages $(SQL_TESTS) tests/dbapi tests/client/transactions
 
 test-branches: kernels ## Run the tests of writes with every update prepared on a branch, and with branches lost at random
 	$(PYTEST) -p tests.branches $(BRANCH_TESTS)
@@ -134,7 +134,7 @@ quick: $(READY) ## Run only the unit tests
 
 OLDEST_TESTS ?= tests/client tests/cli tests/roles/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
 	tests/compute/kernels tests/compute/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
-	tests/durability/test_reopen.py tests/durability/test_damage.py tests/catalog $(wildcard tests/transactions/test_row_*.py)
+	tests/durability/test_reopen.py tests/durability/test_damage.py tests/catalog $(wildcard tests/client/transactions/test_row_*.py)
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
 	$(BIN)/uv pip install --quiet --python build/oldest --resolution lowest-direct -e '.[test]'

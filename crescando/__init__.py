@@ -73,6 +73,7 @@ if TYPE_CHECKING:
     from crescando.client.feeds.subscription import ChangeBatch
     from crescando.client.scalar_functions import ScalarFunction, create_function, drop_function
     from crescando.client.table import Table
+    from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
@@ -95,7 +96,6 @@ if TYPE_CHECKING:
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
     from crescando.session.store import Session, Store
-    from crescando.transactions.locks.advisory import AdvisoryLocks
 
 __version__ = "0.9.0.dev0"
 
@@ -192,7 +192,7 @@ _EXPORTS = {
     "session.interactive": "SerializableTransaction",
     "session.pinned_snapshot": "Pinned",
     "session.store": "Session Store",
-    "transactions.locks.advisory": "AdvisoryLocks",
+    "client.transactions.locks.advisory": "AdvisoryLocks",
 }
 """The public names by module. They load on first use, because every pytest run imports this package."""
 

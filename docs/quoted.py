@@ -8,6 +8,8 @@ from crescando import schema
 from crescando.catalog import jobs, names, user_types
 from crescando.client.bulk import tickets
 from crescando.client.execution import write_sizes
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer import enforcement
 from crescando.compute.statement import functions, relations, shape
 from crescando.engine import preparing, validate
 from crescando.expressions import expression, parser
@@ -15,8 +17,6 @@ from crescando.query.bind import expansion, translate
 from crescando.roles.protocol import pins
 from crescando.routing import loads
 from crescando.spec import ClientLimits, StorageLimits
-from crescando.transactions import write_paths
-from crescando.transactions.buffer import enforcement
 
 NUMBERS: dict[str, int] = {
     # The routes of writes.

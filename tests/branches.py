@@ -12,10 +12,10 @@ from unittest.mock import patch
 import pytest
 
 from crescando.client.bulk import staged_rows, stored_rows, validation
+from crescando.client.transactions import write_paths
 from crescando.engine import preparing
 from crescando.engine.scan.branches import branch, matching, staged, staged_keys
 from crescando.roles.storage import core
-from crescando.transactions import write_paths
 
 
 @contextmanager

@@ -20,7 +20,7 @@ ACYCLIC = (
     "crescando.catalog",
     "crescando.client.data",
     "crescando.expressions.values",
-    "crescando.transactions",
+    "crescando.client.transactions",
 )
 
 

@@ -15,6 +15,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.transactions.mode import DEFAULT_MODE, Mode
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
@@ -28,7 +29,6 @@ from crescando.session.store import Session, checked_atomic
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control
-from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 _COMMIT = Control("commit")
 

@@ -19,6 +19,8 @@ from crescando.client.execution.inserts import load_requests
 from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
 from crescando.client.table import Table
+from crescando.client.transactions.atomic.guarded import fork_write, guarded_write
+from crescando.client.transactions.sender import Sender
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, ConflictError
 from crescando.expressions.expression import col
@@ -29,8 +31,6 @@ from crescando.mirror.writes import Convert, Writes
 from crescando.schema import TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.printer import printed
-from crescando.transactions.atomic.guarded import fork_write, guarded_write
-from crescando.transactions.sender import Sender
 
 
 @dataclass(eq=False)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.transactions.buffer.layout import condition, layout_of
 from crescando.compute.statement.functions import OPERATORS
 from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter, Term
 from crescando.errors import RefusedError
@@ -14,7 +15,6 @@ from crescando.mirror.link import Link
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.buffer.layout import condition, layout_of
 from crescando.types import FULL_RING
 
 

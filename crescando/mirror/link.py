@@ -13,16 +13,16 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, result_steps, wait
+from crescando.client.transactions.buffer.layout import Values
+from crescando.client.transactions.commit.certification import position_of
+from crescando.client.transactions.drafts.catalog import NEW
+from crescando.client.transactions.drafts.draft import Draft
+from crescando.client.transactions.sender import Sender
 from crescando.common.threads import Future
 from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.session.store import Session
-from crescando.transactions.buffer.layout import Values
-from crescando.transactions.commit.certification import position_of
-from crescando.transactions.drafts.catalog import NEW
-from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.sender import Sender
 from crescando.types import HIDDEN
 
 T = TypeVar("T")

@@ -37,6 +37,8 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import rooms
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
+from crescando.client.transactions.atomic.guarded import fork_write
+from crescando.client.transactions.commit.certification import STEP_BYTES
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import Changes, DivergedError, RawRow
@@ -50,8 +52,6 @@ from crescando.mirror.writes import Convert, Writes, size_of
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.session.store import Session
-from crescando.transactions.atomic.guarded import fork_write
-from crescando.transactions.commit.certification import STEP_BYTES
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 _LARGE_BYTES = 1 << 20

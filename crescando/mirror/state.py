@@ -28,6 +28,8 @@ from crescando.catalog.source_objects import secured_names
 from crescando.catalog.sources import COPYING, SETTING, is_generated_view, settings_of
 from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.transactions.atomic.guarded import Guard, guarded_write
+from crescando.client.transactions.buffer.layout import Values, layout_of
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
 from crescando.mirror.copies import create_copies, discard_copies
@@ -35,8 +37,6 @@ from crescando.mirror.link import Link
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
 from crescando.session.store import Session
-from crescando.transactions.atomic.guarded import Guard, guarded_write
-from crescando.transactions.buffer.layout import Values, layout_of
 
 _KEY, _TIME_KEY = (0,), (1,)
 _COLUMNS = (

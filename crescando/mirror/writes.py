@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.inserts import PART_BYTES, ROWS_MAX, load_requests
 from crescando.client.execution.local_rows import hashable
+from crescando.client.transactions.buffer.layout import TableLayout, Values, condition, conjunction, layout_of
+from crescando.client.transactions.sender import Sender
 from crescando.compute.expressions.row_hash import hash_rows
 from crescando.compute.expressions.values import Value, from_column
 from crescando.compute.statement.shape import (
@@ -30,8 +32,6 @@ from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessCh
 from crescando.mirror.link import Link
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.transactions.buffer.layout import TableLayout, Values, condition, conjunction, layout_of
-from crescando.transactions.sender import Sender
 from crescando.types import FULL_RING
 
 Convert = Callable[[ColumnDef, list[Any]], object]

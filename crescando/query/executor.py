@@ -36,6 +36,8 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all, ch
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.deadlocks import RUNNING, with_statement
 from crescando.client.memory.guard import ClientGuard
+from crescando.client.transactions.mode import Mode
+from crescando.client.transactions.retry import finish, retrying
 from crescando.common.signals import ends_work, refuse_blocking
 from crescando.common.threads import CANNOT_WAIT, Future, cannot_wait
 from crescando.compute.functions import plugins
@@ -82,16 +84,14 @@ from crescando.sql.recent import Probation
 from crescando.sql.routines import is_urgent
 from crescando.sql.tree import DEFINITIONS, WRITES, Parsed
 from crescando.sql.writing_with import WRITING_WITH
-from crescando.transactions.mode import Mode
-from crescando.transactions.retry import finish, retrying
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.query.cut.plan import CutPlan
     from crescando.query.cut.shared_join import SharedJoin
     from crescando.query.description import Description
     from crescando.schema import DataType
-    from crescando.transactions.dispatcher import TransactionDispatcher
 
 CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
@@ -443,7 +443,7 @@ class Executor:
 
     def open(self, mode: Mode) -> TransactionDispatcher:
         """Begin the transaction of the following statements."""
-        from crescando.transactions.dispatcher import TransactionDispatcher
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
 
         home = self._home
         with home.lock:
@@ -646,8 +646,8 @@ class Executor:
 
     def anticipate(self, statements: Iterable[tuple[Source, Any, PlannedFor | None]]) -> int:
         """See `SqlRunner.anticipate`."""
+        from crescando.client.transactions.buffer.anticipation import Announced
         from crescando.query.writes.base import WritePlan
-        from crescando.transactions.buffer.anticipation import Announced
 
         if (transaction := self._transaction) is None or self._queued:
             return 0

@@ -15,8 +15,8 @@ from crescando.sql.parser.control import ConstraintRef, Control
 from crescando.sql.search_path import SearchPath
 
 if TYPE_CHECKING:
-    from crescando.transactions.buffer.deferral import ConstraintName
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.buffer.deferral import ConstraintName
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 
 def set_constraints(transaction: TransactionDispatcher, control: Control) -> Callable[[StatementRun], None]:

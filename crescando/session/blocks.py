@@ -24,16 +24,16 @@ from typing import TYPE_CHECKING
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.subsessions import BlockHome
 from crescando.client.futures.promise import Promise
+from crescando.client.transactions.atomic.order import SessionOrder
 from crescando.errors import ClosedError, StatementError
 from crescando.session.callers import Ownership, inherited_keys
 from crescando.session.executors import Executors
-from crescando.transactions.atomic.order import SessionOrder
 
 if TYPE_CHECKING:
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.mode import Mode
     from crescando.locking.queues import Wait
     from crescando.query.executor import Executor
-    from crescando.transactions.dispatcher import TransactionDispatcher
-    from crescando.transactions.mode import Mode
 
 logger = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ from crescando.common.signals import refuse_reentry
 if TYPE_CHECKING:
     from crescando.client.data.answer import Answer
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.client.transactions.mode import Mode
     from crescando.expressions.binder.template import Params
     from crescando.query.executor import Executor
     from crescando.query.postgres.executor import PostgresExecutor
-    from crescando.transactions.mode import Mode
 
 
 class Executors:

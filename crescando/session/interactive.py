@@ -14,12 +14,12 @@ from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.retry import finish, finish_async
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
 from crescando.session.executors import Executors
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.retry import finish, finish_async
 
 
 class SerializableTransaction:

@@ -16,7 +16,7 @@ from crescando.client.locks.table import LockTable
 from crescando.errors import ClosedError
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 RECHECK_S = 0.5
 

@@ -47,6 +47,9 @@ from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
+from crescando.client.transactions.atomic.order import SessionOrder
+from crescando.client.transactions.mode import Mode
+from crescando.client.transactions.retry import retrying, retrying_async
 from crescando.common.clock import time
 from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
@@ -61,9 +64,6 @@ from crescando.registry import Choice
 from crescando.roles.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import DataType, Partition, TableSchema
 from crescando.session.blocks import Blocks
-from crescando.transactions.atomic.order import SessionOrder
-from crescando.transactions.mode import Mode
-from crescando.transactions.retry import retrying, retrying_async
 from crescando.types import LoadId
 
 if TYPE_CHECKING:
@@ -76,14 +76,14 @@ if TYPE_CHECKING:
     )
     from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
     from crescando.client.table import Table
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
     from crescando.expressions.binder.arguments import Columns, Where
     from crescando.query.description import Description
     from crescando.session.executors import Executors
     from crescando.session.interactive import SerializableTransaction
     from crescando.session.pinned_snapshot import Pinned
-    from crescando.transactions.dispatcher import TransactionDispatcher
-    from crescando.transactions.locks.advisory import AdvisoryLocks
 
 T = TypeVar("T")
 
@@ -260,7 +260,7 @@ class Session:
         ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
         False
         """
-        from crescando.transactions.locks.advisory import AdvisoryLocks
+        from crescando.client.transactions.locks.advisory import AdvisoryLocks
 
         self._dispatcher.check_entry()
         return AdvisoryLocks(self._dispatcher)
@@ -799,8 +799,8 @@ class Session:
             Whether writes and ``FOR UPDATE`` take row locks, and so wait for the other such transactions
             of this session and its subsessions. The default level is then read committed.
         """
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
         from crescando.session.interactive import SerializableTransaction
-        from crescando.transactions.dispatcher import TransactionDispatcher
 
         self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)

@@ -11,11 +11,11 @@ import pytest
 import crescando
 from crescando import agg, col, create_function, drop_function, functions
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.transactions.sender import Sender
 from crescando.compute.functions import plugins
 from crescando.engine.validate import terms_of
 from crescando.errors import PluginError, StatementError
 from crescando.query.executor import Executor
-from crescando.transactions.sender import Sender
 from tests.client.test_scalar_functions import N, filled, own_functions, package, store  # noqa: F401
 from tests.nodes.clusters import until
 from tests.thresholds import lowered_thresholds  # noqa: F401

@@ -12,6 +12,7 @@ import crescando
 from crescando import agg, col, create_function, functions, registry
 from crescando.catalog.datatypes.registry import TYPES
 from crescando.cli.main import main
+from crescando.client.transactions.sender import Sender
 from crescando.compute.functions import FUNCTIONS, plugins
 from crescando.compute.functions.registry import FAMILY_OF
 from crescando.compute.statement import plugin_failures
@@ -19,7 +20,6 @@ from crescando.compute.statement.functions import OPERATORS
 from crescando.engine.validate import terms_of
 from crescando.errors import ConflictError, CrescandoError, PluginError, ReadFailedError, StatementError
 from crescando.testing.acceptance import launched
-from crescando.transactions.sender import Sender
 from tests.thresholds import lowered_thresholds  # noqa: F401
 
 N = 120

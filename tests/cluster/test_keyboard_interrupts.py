@@ -19,9 +19,9 @@ from crescando.client.memory.guard import ClientGuard
 from crescando.composition import readers
 from crescando.compute.guard import GUARD, IS_DIVISIBLE
 from crescando.compute.kernels import grouping
+from tests.client.transactions.test_interrupts import interrupted
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
-from tests.transactions.test_interrupts import interrupted
 
 N_ROWS = 600
 

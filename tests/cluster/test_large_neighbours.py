@@ -8,10 +8,10 @@ import pytest
 
 import crescando
 from crescando.client.locks.table import LockTable
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.locks.implicit import ClaimedLocks
+from crescando.client.transactions.merging.merge import Merge
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
-from crescando.transactions import write_paths
-from crescando.transactions.locks.implicit import ClaimedLocks
-from crescando.transactions.merging.merge import Merge
 from tests.cluster.test_large_writes import eventually
 from tests.cluster.test_merges import is_tidy, one
 from tests.scale import quick_cases

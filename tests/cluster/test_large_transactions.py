@@ -12,6 +12,12 @@ import pytest
 import crescando
 from crescando import col
 from crescando.cli.elastic import _format_statements
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.commit import fences, passage
+from crescando.client.transactions.drafts import draft
+from crescando.client.transactions.drafts.rows import FLUSHED_MAX
+from crescando.client.transactions.forks.statement import ForkedChange
+from crescando.client.transactions.locks import implicit
 from crescando.errors import (
     ConflictError,
     ConstraintError,
@@ -25,12 +31,6 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
-from crescando.transactions import write_paths
-from crescando.transactions.commit import fences, passage
-from crescando.transactions.drafts import draft
-from crescando.transactions.drafts.rows import FLUSHED_MAX
-from crescando.transactions.forks.statement import ForkedChange
-from crescando.transactions.locks import implicit
 from tests.cluster.test_large_writes import eventually, statements
 from tests.cluster.test_merges import JOINED, filled, is_tidy, one
 from tests.scale import quick_cases, scaled

@@ -226,7 +226,9 @@ def test_selective_writes_send_no_further_request(store):
 @pytest.fixture
 def estimates(store):
     """Have ``id`` and ``name`` sampled, and count the later estimates."""
-    with patch("crescando.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate) as counted:
+    with patch(
+        "crescando.client.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate
+    ) as counted:
 
         def is_sampled():
             counted.reset_mock()
@@ -278,7 +280,9 @@ def test_the_client_leaves_long_strings_to_storage(store, estimates):
 
 def test_pipelined_writes_are_not_estimated_one_by_one(store):
     update = store.table("t").prepare_update("id >= ? AND id < ?", "n = 2")
-    with patch("crescando.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate) as estimated:
+    with patch(
+        "crescando.client.transactions.atomic.write.SizeEstimate", side_effect=SizeEstimate
+    ) as estimated:
         assert sum(each.result().affected for each in update.many([(n, n + 1) for n in range(100)])) == 100
         assert not estimated.called
         with held(), patch.object(Survey, "note_tested"):

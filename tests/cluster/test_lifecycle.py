@@ -16,8 +16,8 @@ import crescando
 from crescando import errors
 from crescando.certificates import Authority
 from crescando.client.futures import eventloop
+from crescando.client.transactions import retry
 from crescando.query.execute.running import StatementRun
-from crescando.transactions import retry
 from tests.scale import full_only, quick_cover
 
 ENDLESS = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r) SELECT count(*) FROM r"

@@ -13,6 +13,10 @@ import pytest
 
 import crescando
 from crescando.client.locks.table import LockTable
+from crescando.client.transactions.atomic.write import AtomicWrite
+from crescando.client.transactions.buffer.overlay import KeyedOverlay
+from crescando.client.transactions.merging.merge import Merge
+from crescando.client.transactions.merging.staging import StagingTable
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.errors import (
     ConflictError,
@@ -25,10 +29,6 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
-from crescando.transactions.atomic.write import AtomicWrite
-from crescando.transactions.buffer.overlay import KeyedOverlay
-from crescando.transactions.merging.merge import Merge
-from crescando.transactions.merging.staging import StagingTable
 from tests.branches import all_large
 from tests.cluster.test_large_writes import eventually, waits_for_lock
 from tests.scale import quick_cases
@@ -265,7 +265,7 @@ PROPOSED = "INSERT INTO t SELECT id, id FROM s WHERE id >= ? ON CONFLICT"
 )
 def test_the_size_of_a_statement_does_not_change_its_outcome(definition, statement, monkeypatch):
     def outcome(large_rows):
-        monkeypatch.setattr("crescando.transactions.write_paths.LARGE_ROWS", large_rows)
+        monkeypatch.setattr("crescando.client.transactions.write_paths.LARGE_ROWS", large_rows)
         with crescando.open() as store:
             _two_tables(store, definition, 100)
             try:

@@ -21,6 +21,10 @@ from crescando.client.bulk import part_reader, snapshot_pages
 from crescando.client.data import room
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.memory.pool import POOL
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer import overlay
+from crescando.client.transactions.forks.statement import ForkedChange
+from crescando.client.transactions.merging.errors import UnmergeableError
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.engine import paging
 from crescando.engine.scan.programs.facts import OutdatedError
@@ -37,10 +41,6 @@ from crescando.errors import (
 )
 from crescando.query.execute.select import TableQuery
 from crescando.roles.storage.bulk import pin_worker
-from crescando.transactions import write_paths
-from crescando.transactions.buffer import overlay
-from crescando.transactions.forks.statement import ForkedChange
-from crescando.transactions.merging.errors import UnmergeableError
 from tests.tiny_pages import tiny_pages
 
 N, PAGE = 3_000, 100

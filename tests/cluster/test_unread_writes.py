@@ -12,9 +12,9 @@ import pytest
 
 import crescando
 from crescando import errors
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.engine.scan.engine import ScanEngine
 from crescando.session import store as store_module
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 ROW = {"id": "secret", "n": 1}
 

@@ -9,6 +9,7 @@ import pytest
 
 import crescando
 from crescando import col, functions
+from crescando.client.transactions.atomic.infallible import is_total
 from crescando.compute.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
 from crescando.compute.functions.reference import reference_table
 from crescando.compute.functions.registry import register, takes
@@ -17,7 +18,6 @@ from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import DataType as T
 from crescando.spec import ClusterSpec
-from crescando.transactions.atomic.infallible import is_total
 from tests.engine.workbench import apply, par
 from tests.sql.paths import BOTH_PATHS
 

@@ -101,7 +101,7 @@ def test_real_signals_apply_nothing_twice(store, tmp_path, name):
 def test_the_checks_find_a_caller_that_advances_the_queue(tmp_path, monkeypatch):
     monkeypatch.setattr(ClientDriver, "hand_over", lambda _, work: work())
     # Only a guarded write enters the queue.
-    monkeypatch.setattr("crescando.transactions.atomic.write.speculative_commit", lambda *_: None)
+    monkeypatch.setattr("crescando.client.transactions.atomic.write.speculative_commit", lambda *_: None)
     store = crescando.open(timeout_s=5)
     writer = Writer(store, tmp_path, "update")
     points = [x for x in shuffled_points(writer) if x[0].code.co_qualname == "SessionOrder._step"]

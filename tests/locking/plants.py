@@ -6,6 +6,7 @@ from crescando.client.locks import foreign, implicit
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.questions import Questions, Reply
 from crescando.client.locks.table import LockTable
+from crescando.client.transactions.locks.implicit import ClaimedLocks
 from crescando.locking import delegate, lock_manager
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegate import LockDelegate
@@ -16,7 +17,6 @@ from crescando.locking.queues import LockQueues
 from crescando.locking.recovery import Recovery
 from crescando.locking.sessions import Session
 from crescando.testing.simulation.lock_protocol import workload
-from crescando.transactions.locks.implicit import ClaimedLocks
 
 PLANTS = {}
 

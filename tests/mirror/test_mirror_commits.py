@@ -13,6 +13,8 @@ import crescando
 from crescando.backups.backup import backup, restore
 from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
+from crescando.client.transactions.atomic.guarded import guarded_write
+from crescando.client.transactions.buffer.layout import TableLayout
 from crescando.errors import (
     ClosedError,
     ConstraintError,
@@ -34,8 +36,6 @@ from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
-from crescando.transactions.atomic.guarded import guarded_write
-from crescando.transactions.buffer.layout import TableLayout
 from tests.mirror.source import INT, STRING, convert, create, stored, table
 from tests.scale import quick_cases, quick_cover, scaled
 

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.client.bulk.tickets import LoadOutcome
+from crescando.client.transactions import write_paths
 from crescando.errors import ConflictError, ConstraintError, CrescandoError, LoadConflictError
-from crescando.transactions import write_paths
 from tests.branches import large_loads
 from tests.scale import FULL, quick_cases
 

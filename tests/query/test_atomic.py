@@ -14,6 +14,10 @@ import sqlalchemy
 import crescando
 from crescando import dbapi
 from crescando.cli.main import main
+from crescando.client.transactions.atomic import update_guards as updates
+from crescando.client.transactions.atomic import write
+from crescando.client.transactions.atomic.order import SessionOrder
+from crescando.client.transactions.atomic.speculative import Speculation
 from crescando.errors import (
     ConflictError,
     OperationError,
@@ -23,10 +27,6 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.roles.storage import certification
-from crescando.transactions.atomic import update_guards as updates
-from crescando.transactions.atomic import write
-from crescando.transactions.atomic.order import SessionOrder
-from crescando.transactions.atomic.speculative import Speculation
 from tests.scale import full_only, quick_cases, scaled
 
 COLUMNS = {
@@ -197,7 +197,7 @@ def commits(monkeypatch):
     sent, send, speculate = [], SessionOrder._send, Speculation.send
     monkeypatch.setattr(SessionOrder, "_send", lambda *args: sent.append("guarded") or send(*args))
     monkeypatch.setattr(Speculation, "send", lambda self: sent.append("speculative") or speculate(self))
-    monkeypatch.setattr("crescando.transactions.dispatcher.TransactionDispatcher.commit_steps", None)
+    monkeypatch.setattr("crescando.client.transactions.dispatcher.TransactionDispatcher.commit_steps", None)
     return sent
 
 

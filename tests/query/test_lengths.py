@@ -9,10 +9,10 @@ import pytest
 
 import crescando
 from crescando import ColumnDef, DataType, TableSchema, dbapi
+from crescando.client.transactions.atomic.write import AtomicWrite
 from crescando.errors import ConstraintError, SpecError, ValueTooLongError
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.spec import ClusterSpec
-from crescando.transactions.atomic.write import AtomicWrite
 from tests.durability import lengths
 
 STORES = Path(__file__).parents[1] / "durability" / "stores"

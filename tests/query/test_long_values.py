@@ -14,6 +14,7 @@ from crescando.client.bulk import part_reader
 from crescando.client.memory import host_memory
 from crescando.client.memory import pool as memory_pool
 from crescando.client.memory.pool import MARGIN_BYTES_MIN, POOL
+from crescando.client.transactions.buffer.growth import LocalGrowth
 from crescando.compute import guard
 from crescando.compute.expressions import batches
 from crescando.compute.functions import vectors
@@ -21,7 +22,6 @@ from crescando.errors import MemoryFullError, QueryMemoryError, ReadCancelledErr
 from crescando.query.execute.analytic.admission import RunningQueries
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.spec import ClusterSpec, StorageLimits
-from crescando.transactions.buffer.growth import LocalGrowth
 from tests.scale import full_only, quick_cases, quick_cover
 
 MIB, N_ROWS = 1 << 20, 2_000

@@ -15,12 +15,12 @@ from msgspec import structs
 import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
+from crescando.client.transactions import write_paths
 from crescando.compute.statement.shape import with_options
 from crescando.query import executor
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.writes.subqueries import Subqueries
 from crescando.sql.lexer import TOKENS_MAX
-from crescando.transactions import write_paths
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
 

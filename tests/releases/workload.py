@@ -4,9 +4,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import patch
 
 from crescando import col
+from crescando.client.transactions import write_paths
 from crescando.engine import preparing
 from crescando.errors import CrescandoError, LoadConflictError
-from crescando.transactions import write_paths
 
 N_ROWS = 60
 WORDS = ("", "a", "A", "ab", "ab ", "b", "Zürich", "straße", "日本", "a" * 7, "a" * 8 + "b", "a" * 40, "z%_")

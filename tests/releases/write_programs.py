@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from crescando.transactions import write_paths
+from crescando.client.transactions import write_paths
 from tests.releases.checkouts import COMMITS, TODAY, environment_of
 from tests.releases.write_interpreter import PYTHON_FORMS, SCHEMAS, STATEMENTS
 

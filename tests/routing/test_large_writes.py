@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.client.transactions.drafts.catalog import serving_name, storage_for
+from crescando.client.transactions.write_paths import LARGE_ROWS
 from crescando.errors import CrescandoError
 from crescando.routing import BaseConfig, Command, TableConfig, found_config
 from crescando.routing.control import CreateTable, Join, Stage
 from crescando.schema import FOLLOWED, ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec, SuperTiming
-from crescando.transactions.drafts.catalog import serving_name, storage_for
-from crescando.transactions.write_paths import LARGE_ROWS
 from crescando.types import HIDDEN
 from tests.nodes.clusters import until
 from tests.routing.test_tables import CLIENT, S1, after

@@ -92,7 +92,7 @@ class LockedRow(Struct, frozen=True):
     """What the holder of a lock knows of its row, so that the next holder need not read it."""
 
     layout: object
-    """The `transactions.buffer.layout.TableLayout` of the row."""
+    """The `client.transactions.buffer.layout.TableLayout` of the row."""
     found: Values | None
     """The row as the holder found it, or None if it did not exist."""
     written: Mapping[Values, Values | None]
@@ -145,7 +145,7 @@ class RowKeys(Struct, frozen=True, array_like=True):
 
 
 class ImplicitLocks(Protocol):
-    """The implicit locks of a `holder` in one table; see `transactions.locks.implicit`.
+    """The implicit locks of a `holder` in one table; see `client.transactions.locks.implicit`.
 
     While its client grants the table's locks, another transaction can lock only the `examined` names.
     """

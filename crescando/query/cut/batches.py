@@ -12,6 +12,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import Finish
 from crescando.client.futures.waiting import wait
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.query.cut.fragments import Read
 from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins.binding import JoinTemplate
@@ -23,7 +24,6 @@ from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.roles.protocol.requests import Request
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class BoundRead(NamedTuple):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.client.transactions.versions import is_equivalent
 from crescando.expressions.expression import Call, Expr, InList
 from crescando.query.cut.batches import BoundRead
 from crescando.query.cut.fragments import read_of
@@ -17,7 +18,6 @@ from crescando.query.logical.building import selecting
 from crescando.query.rewrite.pushdown import local_tests
 from crescando.query.typer import Typing
 from crescando.sql.tree import COMPARISON_SYMBOLS
-from crescando.transactions.versions import is_equivalent
 
 _GUESSED_SHARE = 0.1
 """The share of the rows that pass a test which is too expensive to count."""

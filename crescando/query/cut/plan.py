@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.errors import QueryMemoryError, ReadFailedError
@@ -37,7 +38,6 @@ from crescando.query.typer import Typing
 from crescando.roles.protocol.requests import ReadOutcome
 from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.constant import Numeral
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 _OUT_OF_MEMORY = "53200"
 

@@ -16,6 +16,7 @@ from crescando.client.bulk.snapshot import take_snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import wait
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.common.clock import time
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.query.cut.batches import BoundRead, read_batch
@@ -27,7 +28,6 @@ from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 ATTEMPTS = 2
 """How often an execution reads in rounds, if writes keep adding keys."""

@@ -14,6 +14,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.expressions.parser import parse_where
 from crescando.expressions.plugin_calls import refuse_plugins
@@ -21,7 +22,6 @@ from crescando.query.ddl import changes
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
 from crescando.sql.tree import Node, Parsed
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 def create_index(run: StatementRun, parsed: Parsed) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from crescando.client.execution.locks import interruptibly, table_of
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.table_locks import LockMode, unavailable
 from crescando.errors import RefusedError, StatementError, is_contention
 from crescando.query.execute.running import StatementRun
 from crescando.roles.protocol.commits import require_writable
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.tree import Parsed
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.table_locks import LockMode, unavailable
 
 
 def lock_tables(run: StatementRun, parsed: Parsed) -> None:

@@ -8,11 +8,11 @@ from functools import partial
 
 from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.client.futures.waiting import Steps
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import TableSchema
 from crescando.sql.tree import Parsed
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.table_locks import LockMode, TableLocks
 
 _EXCLUSIVE = ("alter table", "alter view", "drop table", "drop view", "truncate")
 

@@ -24,8 +24,8 @@ def stored_tables(query: plan.Query) -> list[TableSchema]:
 @contextmanager
 def reading_one_state(run: StatementRun, tables: Collection[TableSchema]) -> Iterator[None]:
     """Make a run read a snapshot, unless its transaction has one, validates its reads, or has own rows."""
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.query.statement_snapshot import StatementSnapshot
-    from crescando.transactions.dispatcher import TransactionDispatcher
 
     outer = run.dispatcher
     if isinstance(outer, TransactionDispatcher):

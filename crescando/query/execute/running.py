@@ -12,16 +12,16 @@ from crescando.client.execution.turns import Turn
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.transactions.locks.table_locks import TableLocks
 from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
 from crescando.query.execute.delegation import DelegatingHandle
 from crescando.schema import TableSchema
-from crescando.transactions.locks.table_locks import TableLocks
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 PlannedFor = Mapping[str, TableSchema | None]
 """The definitions that a caller has written a statement for; None for a name that must be unused."""

@@ -33,7 +33,7 @@ from crescando.roles.protocol.requests import MultiPartRead, Request, SchemaChan
 from crescando.schema import TableSchema
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 _WHAT = "the statement"
 

@@ -15,6 +15,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
+from crescando.client.transactions.dispatcher import StoredRow, TransactionDispatcher
 from crescando.compute.statement.shape import Column
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Expr, Literal, Ordering
@@ -44,7 +45,6 @@ from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.given_rows import first_row_of, scan_of
 from crescando.query.logical.locks import Lock, LockedTable, lock_of, locking_queries
 from crescando.query.logical.volatility import are_volatile, has_effect, is_volatile
-from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
 
 
 def is_correlated(query: plan.Query) -> bool:

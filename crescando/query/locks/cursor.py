@@ -21,6 +21,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.sql_types import Fetches
 from crescando.client.integrity.key_changes import HashBag, Hashes, hashes_of, positions_in
 from crescando.client.locks.held import KEYS_MAX
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError
@@ -33,7 +34,6 @@ from crescando.query.locks.stored import by_table, existing, identities, taken, 
 from crescando.query.logical.locks import LockedTable
 from crescando.schema import ColumnDef
 from crescando.sql.tree import LockStrength
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 SPARE_ROWS = 4096
 """The candidates that a query with a limit reads in addition, to replace those that it omits."""

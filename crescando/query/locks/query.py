@@ -27,8 +27,8 @@ from crescando.roles.protocol.commits import require_writable
 from crescando.sql.tree import LockStrength
 
 if TYPE_CHECKING:
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.query.locks.rows import LockInput
-    from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
@@ -67,8 +67,8 @@ class LockingClauses:
 
     def run_nested(self, run: StatementRun, params: Params, execute: Callable[[Query], Answer]) -> Answer:
         """Lock the rows of the subqueries, and pass the query on those rows to `execute`."""
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
         from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
-        from crescando.transactions.dispatcher import TransactionDispatcher
 
         context, transaction = self._context, run.dispatcher
         assert isinstance(transaction, TransactionDispatcher)
@@ -113,7 +113,7 @@ class LockingQuery(SqlPlan):
 
     def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
         """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
-        from crescando.transactions.dispatcher import TransactionDispatcher
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
 
         if not (
             self._strength is not None
@@ -132,8 +132,8 @@ class LockingQuery(SqlPlan):
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
         from crescando.query.locks.rows import LockedRows, LockInput
-        from crescando.transactions.dispatcher import TransactionDispatcher
 
         context, transaction = self._context, run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
@@ -170,7 +170,7 @@ class LockingQuery(SqlPlan):
 
     def _run_alone(self, run: StatementRun, params: Params) -> Any:
         """Execute the query in a transaction of its own, so that it waits for or skips the locked rows."""
-        from crescando.transactions.retry import retrying, statement_mode
+        from crescando.client.transactions.retry import retrying, statement_mode
 
         session = run.dispatcher
 

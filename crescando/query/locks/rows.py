@@ -17,6 +17,10 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.memory.row_memory import claim_rows
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer.layout import Values, identity_columns
+from crescando.client.transactions.dispatcher import StoredRow, TransactionDispatcher
+from crescando.client.transactions.locks.moves import Trail
 from crescando.compute.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder
@@ -34,10 +38,6 @@ from crescando.query.logical.plan import OneRow, Query
 from crescando.query.logical.row_order import is_ordered
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
-from crescando.transactions import write_paths
-from crescando.transactions.buffer.layout import Values, identity_columns
-from crescando.transactions.dispatcher import StoredRow, TransactionDispatcher
-from crescando.transactions.locks.moves import Trail
 
 _LIMIT, _KEYS = "\0locked rows", "\0locked keys"
 

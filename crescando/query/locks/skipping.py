@@ -9,13 +9,13 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in, without_nulls
 from crescando.client.locks.held import KEYS_MAX
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.locking_reads import not_available
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Column
 from crescando.query.execute.running import StatementRun
 from crescando.query.locks.stored import by_table, identities, result_of, taken
 from crescando.query.logical.locks import Lock, LockedTable
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.locking_reads import not_available
 
 FEW_ROWS = 256
 """An attempt on so many rows costs no more than asking for their holders first."""

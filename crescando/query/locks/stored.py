@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from crescando.client.execution.handles import StepsHandle, read_together
 from crescando.client.execution.local_rows import hashable
 from crescando.client.execution.merge import rows_answer
+from crescando.client.transactions.buffer.layout import Values, identity_columns, layout_of
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.flights import StatementFlight
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.statement.shape import Column
 from crescando.expressions.values.columns import take
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical.locks import Lock, LockedTable
 from crescando.schema import TableSchema
-from crescando.transactions.buffer.layout import Values, identity_columns, layout_of
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.flights import StatementFlight
 
 
 def by_table(lock: Lock, columns: Sequence[Column]) -> list[tuple[LockedTable, list[Column]]]:

@@ -143,7 +143,7 @@ class _Identities:
         self, source: plan.Operator, clause: RowLock, *, is_optional: bool
     ) -> tuple[plan.Operator, list[plan.Field]]:
         """Return a source that provides the identities, and their fields."""
-        from crescando.transactions.buffer.layout import identity_columns
+        from crescando.client.transactions.buffer.layout import identity_columns
 
         if isinstance(source, plan.Join):
             side = source.side

@@ -21,7 +21,7 @@ from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, setting_of
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 
 class SetZone(NamedTuple):

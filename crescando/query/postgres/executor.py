@@ -522,7 +522,7 @@ class PostgresExecutor:
         return presented(result, translated)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
-        from crescando.transactions.dispatcher import TransactionDispatcher
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
 
         # Values of other types can need another translation, and so another request.
         batches: list[tuple[Source, list[Any]]] = []

@@ -17,7 +17,7 @@ from crescando.sql.tree import Parsed
 from crescando.types import Position
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 REUSE = "crescando.reuse"
 

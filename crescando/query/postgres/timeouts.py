@@ -15,7 +15,7 @@ from crescando.sql.parser.cursor import Cursor
 from crescando.sql.postgres.settings import milliseconds
 
 if TYPE_CHECKING:
-    from crescando.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 LOCK_TIMEOUT, STATEMENT_TIMEOUT = TIMEOUTS = ("lock_timeout", "statement_timeout")
 

@@ -14,6 +14,11 @@ from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.transactions.atomic.infallible import is_total
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.retry import retrying, statement_mode
+from crescando.client.transactions.versions import has_same_definition
+from crescando.client.transactions.write_paths import Choice
 from crescando.compute.guard import unguarded
 from crescando.errors import (
     ConflictError,
@@ -52,11 +57,6 @@ from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
-from crescando.transactions.atomic.infallible import is_total
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.retry import retrying, statement_mode
-from crescando.transactions.versions import has_same_definition
-from crescando.transactions.write_paths import Choice
 
 _Execution = tuple[Any, Request, Callable[[Answer], Answer] | None]
 """The parameters, the request, and what turns its returned rows into the result."""

@@ -9,6 +9,10 @@ from typing import Any
 from crescando.client.data.answer import Answer
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.futures.waiting import wait
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer.layout import layout_of
+from crescando.client.transactions.merging.errors import UnmergeableError, declining
+from crescando.client.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.errors import (
     PredicateError,
     TransactionTooLargeError,
@@ -28,10 +32,6 @@ from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapsho
 from crescando.query.writes.subqueries import Subqueries
 from crescando.query.writes.terms import RequestTerms
 from crescando.roles.protocol.requests import Request
-from crescando.transactions import write_paths
-from crescando.transactions.buffer.layout import layout_of
-from crescando.transactions.merging.errors import UnmergeableError, declining
-from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _TOO_COMPLEX = "54001"
 

@@ -1,7 +1,7 @@
 """Gives the equal rows of a table without a key their own random values.
 
 Storage derives a random value from the row. A write without a join therefore first looks for equal rows. If
-there are any, it runs in a transaction, which numbers them; see `transactions.buffer.repeated_rows`. A
+there are any, it runs in a transaction, which numbers them; see `client.transactions.buffer.repeated_rows`. A
 write that is too large for that is a merge or, where that is impossible, remains one request and warns.
 """
 
@@ -14,6 +14,11 @@ from typing import Any
 from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.handles import read_together
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer.repeated_rows import find_repeats, numbered
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.merging.errors import declining
+from crescando.client.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.common.logs import get_logger
 from crescando.expressions.draws import DRAWS, has_draws
 from crescando.query.execute.plans import ParamValues
@@ -24,11 +29,6 @@ from crescando.query.writes.change import UpdateOrDelete
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS
 from crescando.query.writes.table_lock import locked_for_write
 from crescando.roles.protocol.requests import ReadOutcome, Request
-from crescando.transactions import write_paths
-from crescando.transactions.buffer.repeated_rows import find_repeats, numbered
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import declining
-from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _log = get_logger(__name__)
 

@@ -23,6 +23,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.futures.waiting import Steps
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.compute.statement.functions import Cause
 from crescando.errors import (
     CrescandoError,
@@ -32,7 +33,6 @@ from crescando.errors import (
     ReadFailedError,
 )
 from crescando.roles.protocol.requests import WriteOutcome
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 class SkippingFlight(msgspec.Struct, gc=False):

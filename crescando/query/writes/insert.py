@@ -29,6 +29,10 @@ from crescando.client.execution.defaults import (
 from crescando.client.execution.generated import with_generated, with_generated_rows
 from crescando.client.execution.inserts import insert_shape, load_requests
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.merging.errors import UnmergeableError, declining
+from crescando.client.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import (
     NotSupportedError,
@@ -59,10 +63,6 @@ from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
 from crescando.roles.protocol.requests import Arbiters, Request
 from crescando.sql.clock import current_time
-from crescando.transactions import write_paths
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import UnmergeableError, declining
-from crescando.transactions.write_paths import Choice, Form, Route, WriteFacts
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""

@@ -11,6 +11,10 @@ from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.memory.guard import ClientGuard
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.load_locks import LoadLocks
+from crescando.client.transactions.merging.errors import UnmergeableError
 from crescando.errors import (
     DeadlineError,
     TableChangedError,
@@ -21,10 +25,6 @@ from crescando.query.writes.staged import large_change
 from crescando.query.writes.table_lock import exclude_writers
 from crescando.roles.protocol.commits import require_writable
 from crescando.schema import TableSchema
-from crescando.transactions import write_paths
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.load_locks import LoadLocks
-from crescando.transactions.merging.errors import UnmergeableError
 
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
@@ -72,7 +72,7 @@ class InsertLoad:
             return self._load(locks, table)
 
     def _into_fork(self) -> WriteResult:
-        from crescando.transactions.forks.statement import ForkedChange
+        from crescando.client.transactions.forks.statement import ForkedChange
 
         require_writable(self.table)
         with large_change(self.run, self.table, takes_turn=True) as change:

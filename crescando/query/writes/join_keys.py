@@ -10,6 +10,8 @@ from functools import partial
 from typing import NamedTuple
 
 from crescando.client.data.answer import Answer
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import Call, Expr, InList, Literal
 from crescando.query.cut import plan_part
@@ -22,8 +24,6 @@ from crescando.query.logical.volatility import is_repeatable
 from crescando.query.writes.one_position import Plans, on_one_state
 from crescando.schema import DataType
 from crescando.sql.constant import normalise
-from crescando.transactions import write_paths
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 KEYS_MAX = write_paths.LISTED_ROWS
 """The number of keys up to which they filter the written table."""

@@ -19,6 +19,10 @@ from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.merging.errors import UnmergeableError
+from crescando.client.transactions.write_paths import Choice, LargeWriteError, Route, WriteFacts
 from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import (
     MemoryFullError,
@@ -51,10 +55,6 @@ from crescando.query.writes.table_lock import locked_for_write
 from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.roles.protocol.requests import Request
 from crescando.sql.tree import LockStrength
-from crescando.transactions import write_paths
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.write_paths import Choice, LargeWriteError, Route, WriteFacts
 
 
 def needs_query(change: Change) -> bool:

@@ -11,7 +11,7 @@ RETURNING needs from another table::
 
 A row is identified by its primary key or, in a merge, by its row key. Otherwise it is identified by all its
 columns that the statement reads. Only a volatile function can distinguish rows that agree in those. With one,
-the identity is the whole row and its number among equal rows; see `transactions.buffer.equal_rows`.
+the identity is the whole row and its number among equal rows; see `client.transactions.buffer.equal_rows`.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
+from crescando.client.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately, occurrences
+from crescando.client.transactions.buffer.layout import TableLayout, condition, shifted
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.row_hash import hash_rows
 from crescando.compute.expressions.values import from_column
@@ -24,8 +26,6 @@ from crescando.expressions.binder.sizes import checked_size
 from crescando.expressions.values.columns import take
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
-from crescando.transactions.buffer.equal_rows import OCCURRENCE, drawn_separately, occurrences
-from crescando.transactions.buffer.layout import TableLayout, condition, shifted
 from crescando.types import FULL_RING
 
 

@@ -16,6 +16,16 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.atomic.guarded import Guard, guarded_write
+from crescando.client.transactions.atomic.infallible import may_reject
+from crescando.client.transactions.atomic.write import is_plain
+from crescando.client.transactions.buffer.layout import condition, layout_of
+from crescando.client.transactions.commit.certification import position_of
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.claims import RowClaim
+from crescando.client.transactions.locks.implicit import StatementLocks
+from crescando.client.transactions.merging.merge import LargeChange
 from crescando.compute.expressions.casts import domain_errors
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.compute.statement.shape import Apply, Column, ColumnRef, Parameter
@@ -42,16 +52,6 @@ from crescando.query.writes.staged import QueriedWrite, large_change, other_tabl
 from crescando.query.writes.terms import RequestTerms
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.transactions import write_paths
-from crescando.transactions.atomic.guarded import Guard, guarded_write
-from crescando.transactions.atomic.infallible import may_reject
-from crescando.transactions.atomic.write import is_plain
-from crescando.transactions.buffer.layout import condition, layout_of
-from crescando.transactions.commit.certification import position_of
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.claims import RowClaim
-from crescando.transactions.locks.implicit import StatementLocks
-from crescando.transactions.merging.merge import LargeChange
 
 
 class LookupJoin(NamedTuple):

@@ -11,6 +11,8 @@ from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.write_paths import Choice, Route
 from crescando.compute.statement.shape import Kind
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.plans import PlanContext, indented
@@ -23,8 +25,6 @@ from crescando.query.writes.merge_requests import MergeRequests
 from crescando.query.writes.staged import facts_of
 from crescando.query.writes.staged_merge import has_many_changes, run_staged_merge
 from crescando.query.writes.terms import RequestTerms
-from crescando.transactions import write_paths
-from crescando.transactions.write_paths import Choice, Route
 
 
 class MergePlan(WritePlan):

@@ -20,6 +20,8 @@ from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.generated import generated_columns
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.write_paths import LargeWriteError
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.write_results import Count
 from crescando.errors import CrescandoError, TableChangedError
@@ -44,8 +46,6 @@ from crescando.query.writes.merge_parts import MergeParts, repeated_row_error, w
 from crescando.query.writes.merge_returning import MergeResult
 from crescando.roles.protocol.requests import Request, WriteOutcome
 from crescando.sql.tree import LockStrength
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.write_paths import LargeWriteError
 from crescando.types import Position
 
 

@@ -10,14 +10,14 @@ import msgspec
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.handles import WriteHandle
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.write_paths import LargeWriteError
 from crescando.errors import CrescandoError, DeadlineError
 from crescando.query.execute.running import StatementRun
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.insert import InsertPlan
 from crescando.schema import TableSchema
-from crescando.transactions import write_paths
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.write_paths import LargeWriteError
 
 
 def write_all(run: StatementRun, plan: WritePlan, sets: Sequence[Any]) -> int:

@@ -18,6 +18,10 @@ from crescando.client.integrity.checks import BoundCheck
 from crescando.client.integrity.key_changes import KeyChanges, columns_of, without_nulls
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.memory.guard import ClientGuard
+from crescando.client.transactions.locks.claims import Claim, ValueClaim
+from crescando.client.transactions.merging.effects import Effects
+from crescando.client.transactions.merging.merge import LargeChange, Merge
+from crescando.client.transactions.merging.staging import TAG, StagingArea, StagingTable
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.row_keys import identifying_key
 from crescando.compute.statement.shape import Column
@@ -33,10 +37,6 @@ from crescando.query.writes.staged import ReturnedRows, query_pages
 from crescando.query.writes.terms import ReturnedTerms
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
-from crescando.transactions.locks.claims import Claim, ValueClaim
-from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.merge import LargeChange, Merge
-from crescando.transactions.merging.staging import TAG, StagingArea, StagingTable
 
 _FIRST_ITEM = 1 << 20
 """The number of the first scan that is added to a bound statement; see `plan.Field`."""

@@ -1,4 +1,4 @@
-"""Stage an UPDATE or DELETE with a query, which has any size; see `transactions.merging`."""
+"""Stage an UPDATE or DELETE with a query, which has any size; see `client.transactions.merging`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,14 @@ from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
 from crescando.client.memory.guard import ClientGuard
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.commit.fences import fenced_rows
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.selections import selection_by_hashes
+from crescando.client.transactions.merging.effects import Effects
+from crescando.client.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
+from crescando.client.transactions.merging.requests import assigned_values
+from crescando.client.transactions.write_paths import Form, WriteFacts
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.validate import columns_of
@@ -43,14 +51,6 @@ from crescando.query.writes.terms import RequestTerms, ReturnedTerms
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.transactions import write_paths
-from crescando.transactions.commit.fences import fenced_rows
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.selections import selection_by_hashes
-from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
-from crescando.transactions.merging.requests import assigned_values
-from crescando.transactions.write_paths import Form, WriteFacts
 from crescando.types import Position
 
 AVOIDED_BY_REQUESTS = (

@@ -17,6 +17,9 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import columns_of, positions_in
+from crescando.client.transactions.merging.effects import Effects
+from crescando.client.transactions.merging.merge import Merge, MergedStatement, run_merge
+from crescando.client.transactions.merging.staging import TAG, StagingArea
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Kind
 from crescando.errors import StatementError
@@ -32,9 +35,6 @@ from crescando.query.writes.staged import StagedChange, large_change
 from crescando.query.writes.staged_replace import ReplacingInsert
 from crescando.query.writes.subqueries import subquery_keys
 from crescando.schema import TableSchema
-from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
-from crescando.transactions.merging.staging import TAG, StagingArea
 
 
 class RepeatedKeyError(StatementError):

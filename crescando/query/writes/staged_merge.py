@@ -1,4 +1,4 @@
-"""Runs a large MERGE page by page, as a merge; see `transactions.merging`."""
+"""Runs a large MERGE page by page, as a merge; see `client.transactions.merging`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.merging.effects import Effects
+from crescando.client.transactions.merging.merge import Merge, MergedStatement, run_merge
 from crescando.compute.statement.shape import Kind
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
@@ -25,9 +28,6 @@ from crescando.query.writes.merge_returning import MergeResult
 from crescando.query.writes.staged import exceeds_small_path, large_change, query_pages, record_selection
 from crescando.schema import TableSchema
 from crescando.sql.information_schema import is_system_table
-from crescando.transactions import write_paths
-from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.merge import Merge, MergedStatement, run_merge
 
 
 def _other_tables(parts: MergeParts) -> list[TableSchema]:

@@ -1,4 +1,4 @@
-"""Stage a large INSERT OR REPLACE, with the outcome that `transactions.buffer.conflicts` gives a small one.
+"""Stage a large INSERT OR REPLACE, with the outcome that `client.transactions.buffer.conflicts` gives a small one.
 
 A proposed row is dropped if a later one shares any of its keys. The others overwrite the stored rows with
 their primary keys, which keeps the references to those. All other conflicting rows are deleted.
@@ -17,6 +17,10 @@ from crescando.client.integrity.key_changes import (
     columns_of,
     positions_in,
 )
+from crescando.client.transactions.merging.effects import Effects
+from crescando.client.transactions.merging.errors import UnmergeableError
+from crescando.client.transactions.merging.merge import Merge
+from crescando.client.transactions.merging.staging import TAG
 from crescando.compute.columns.sort_keys import I64
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun
@@ -27,10 +31,6 @@ from crescando.query.logical.writes import Insert
 from crescando.query.writes.proposed_rows import Proposed, ProposedInsert, is_superseded
 from crescando.query.writes.staged import query_pages
 from crescando.query.writes.terms import ReturnedTerms
-from crescando.transactions.merging.effects import Effects
-from crescando.transactions.merging.errors import UnmergeableError
-from crescando.transactions.merging.merge import Merge
-from crescando.transactions.merging.staging import TAG
 
 _NO_ROWS: I64 = np.zeros(0, np.int64)
 

@@ -9,11 +9,11 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.errors import DeadlockError, TableChangedError
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.locks.table_locks import LockMode, TableLocks
 
 
 @contextmanager

@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, nullcontext
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.writes.joined import JoinedWrite
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 
 def validating(plan: SqlPlan, dispatcher: Dispatcher) -> AbstractContextManager[None]:

@@ -13,6 +13,9 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.transactions.buffer.deferral import UNTIL_STATEMENT_END
+from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.client.transactions.retry import retrying, statement_mode
 from crescando.errors import CrescandoError, TableChangedError
 from crescando.expressions.binder.template import Params
 from crescando.query.bind.with_parts import Input, Part, parts_of
@@ -21,9 +24,6 @@ from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, ind
 from crescando.query.execute.running import StatementRun
 from crescando.query.writes.base import follow_versions
 from crescando.query.writes.validation import validating
-from crescando.transactions.buffer.deferral import UNTIL_STATEMENT_END
-from crescando.transactions.dispatcher import TransactionDispatcher
-from crescando.transactions.retry import retrying, statement_mode
 
 _Results = dict[Input, Answer]
 

@@ -90,7 +90,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         super().close()
 
 
-_CLIENT_PACKAGES = ("crescando.client.", "crescando.query.", "crescando.session.", "crescando.transactions.")
+_CLIENT_PACKAGES = (
+    "crescando.client.",
+    "crescando.query.",
+    "crescando.session.",
+    "crescando.client.transactions.",
+)
 
 
 @contextmanager

@@ -26,7 +26,7 @@ from crescando.testing.simulation.sessions import SimulatedBackend
 
 MIGRATION_SITUATIONS = ("migrations", "rollbacks", "failed_migrations", "audits", "moves")
 
-_BLOCKING = ("query.executor", "query.postgres.executor", "transactions.drafts.draft")
+_BLOCKING = ("query.executor", "query.postgres.executor", "client.transactions.drafts.draft")
 """`client_clock` covers only imported modules."""
 
 

@@ -28,7 +28,7 @@ PRELOADED = [
     "pandas",
     "pytest",  # Each child imports the main module again.
     "crescando.query.executor",
-    "crescando.transactions.drafts.draft",
+    "crescando.client.transactions.drafts.draft",
 ]
 
 

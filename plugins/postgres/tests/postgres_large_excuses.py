@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from postgres_large_statements import CHILD_FORMS, DDL_FORMS, Effect
 
-from crescando.transactions import write_paths
+from crescando.client.transactions import write_paths
 
 WAITS = None, "55P03", "40P01"
 """The outcomes of a statement that has met a lock."""

@@ -11,8 +11,8 @@ from enum import Flag, auto
 
 from crescando_postgres.copy import incoming
 
+from crescando.client.transactions import write_paths
 from crescando.engine import preparing
-from crescando.transactions import write_paths
 
 THRESHOLDS = [
     (write_paths.OWN_ROWS, 4),

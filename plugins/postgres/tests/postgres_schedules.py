@@ -25,10 +25,10 @@ from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 from crescando.client.futures.waiting import block
 from crescando.client.locks import locker
 from crescando.client.locks.table import LockTable
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer import locking_overlay
+from crescando.client.transactions.commit import rounds
 from crescando.locking.queues import LoggedWait, TableWait
-from crescando.transactions import write_paths
-from crescando.transactions.buffer import locking_overlay
-from crescando.transactions.commit import rounds
 
 N_SESSIONS, N_STEPS = 4, 28
 

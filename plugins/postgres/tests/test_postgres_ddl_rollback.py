@@ -10,7 +10,7 @@ from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
 from crescando import dbapi
-from crescando.transactions.drafts.draft import Draft
+from crescando.client.transactions.drafts.draft import Draft
 from tests.scale import full_only, scaled
 
 TABLES, VIEWS, COLUMNS = ("t", "u", "w"), ("v", "x"), ("a", "b", "c")

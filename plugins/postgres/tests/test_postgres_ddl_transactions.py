@@ -15,8 +15,8 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import outcome
 
 import crescando
+from crescando.client.transactions import write_paths
 from crescando.sql.parser.locks import MODES
-from crescando.transactions import write_paths
 from tests.scale import full_only, quick_cover
 
 TABLES = """

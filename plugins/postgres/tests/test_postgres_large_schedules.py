@@ -15,8 +15,8 @@ from postgres_schedules import PostgresSessions, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
+from crescando.client.transactions.locks.implicit import ClaimedLocks
 from crescando.locking.modes import LockStrength
-from crescando.transactions.locks.implicit import ClaimedLocks
 from tests.scale import full_only, scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_thresholds]

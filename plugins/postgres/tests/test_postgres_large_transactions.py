@@ -10,9 +10,9 @@ from postgres_merges import TABLES, Scenario
 from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_merges import LAYOUTS, outcome, placed  # noqa: F401
 
-from crescando.transactions import write_paths
-from crescando.transactions.drafts.draft import Draft
-from crescando.transactions.drafts.rows import BufferedRows
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.drafts.draft import Draft
+from crescando.client.transactions.drafts.rows import BufferedRows
 from tests.branches import all_large
 from tests.scale import quick_cases, scaled
 

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from test_postgres_dialect import referee  # noqa: F401
 
-from crescando.transactions.locks import moves
+from crescando.client.transactions.locks import moves
 from tests.scale import quick_cases, scaled
 
 # PostgreSQL handles foreign keys in the order of their creation, whereas the store runs cascades first.
@@ -264,8 +264,8 @@ def test_a_clause_that_cannot_lock_is_refused_by_name(server):
 @quick_cases(every=2)
 @pytest.mark.parametrize("listed_max", [10_000, 2])
 def test_transactions_on_equal_rows_without_a_key(server, referee, monkeypatch, listed_max):  # noqa: F811
-    monkeypatch.setattr("crescando.transactions.write_paths.LISTED_ROWS", listed_max)
-    monkeypatch.setattr("crescando.transactions.write_paths.LARGE_ROWS", listed_max)
+    monkeypatch.setattr("crescando.client.transactions.write_paths.LISTED_ROWS", listed_max)
+    monkeypatch.setattr("crescando.client.transactions.write_paths.LARGE_ROWS", listed_max)
     forms = [
         "INSERT INTO bag VALUES ({0}, {1}), ({1}, NULL)",
         "UPDATE bag SET b = {0} WHERE a = {1}",

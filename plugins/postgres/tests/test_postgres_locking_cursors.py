@@ -10,8 +10,8 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locked_rows import connect, outcome
 from test_postgres_savepoint_cursors import SYNC, bind, execute
 
+from crescando.client.transactions import write_paths
 from crescando.query.locks import cursor
-from crescando.transactions import write_paths
 from tests.scale import scaled
 
 TABLES = """

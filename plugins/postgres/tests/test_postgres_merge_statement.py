@@ -14,7 +14,7 @@ from postgres_merges import TABLES
 from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_merges import LAYOUTS, PATHS, outcome, placed  # noqa: F401
 
-from crescando.transactions.merging.merge import Merge
+from crescando.client.transactions.merging.merge import Merge
 from tests.scale import quick_cover, scaled
 
 pytestmark = pytest.mark.real_thresholds

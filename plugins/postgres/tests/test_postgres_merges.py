@@ -14,8 +14,8 @@ from test_postgres_dialect import _connect, referee  # noqa: F401
 
 import crescando
 from crescando.client.integrity import key_changes
+from crescando.client.transactions.merging.merge import Merge
 from crescando.schema import HashPartition, RangePartition
-from crescando.transactions.merging.merge import Merge
 from tests import placements
 from tests.branches import all_large
 from tests.scale import quick_cases, scaled

@@ -13,8 +13,8 @@ from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
 from crescando.certificates import Authority
-from crescando.transactions import write_paths
-from crescando.transactions.buffer.anticipation import Anticipation
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer.anticipation import Anticipation
 from tests.scale import scaled
 
 SCHEMA = """

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from postgres_long_values import PEAK_BYTES_MAX, limited_server
 
-from crescando.transactions.workspace import Workspace
+from crescando.client.transactions.workspace import Workspace
 
 psycopg = pytest.importorskip("psycopg")
 

@@ -13,11 +13,11 @@ from crescando_postgres.copy import incoming
 from postgres_schedules import THRESHOLDS, PostgresSessions, Schedule, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
+from crescando.client.transactions.commit.ending import Ending
+from crescando.client.transactions.locks.load_locks import LoadLocks
+from crescando.client.transactions.runner import StatementRunner
 from crescando.locking.modes import LockMode
 from crescando.locking.queues import LockQueues
-from crescando.transactions.commit.ending import Ending
-from crescando.transactions.locks.load_locks import LoadLocks
-from crescando.transactions.runner import StatementRunner
 from tests.scale import full_only, scaled
 
 

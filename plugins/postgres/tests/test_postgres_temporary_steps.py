@@ -9,8 +9,8 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 
 import crescando
 from crescando.backend.config import ConfigRequests
-from crescando.transactions import write_paths
-from crescando.transactions.sender import Sender
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.sender import Sender
 from tests.engine.scan.programs.harness import spy
 from tests.scale import quick_cases, scaled
 

@@ -179,7 +179,7 @@ def test_a_write_that_keeps_its_table_locked_reports_a_deadlock(clients):
 
 
 def test_two_inserts_that_rewrite_a_table_do_not_deadlock(clients, monkeypatch):
-    monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 0)
+    monkeypatch.setattr("crescando.client.transactions.write_paths.BUSY_ROWS", 0)
     clients.a.execute(RESTART.format(2))
     writes = [
         clients.waiting(clients.connect(), f"BEGIN; {GATED.format(first, first + 69_999)}; COMMIT")

@@ -5,9 +5,9 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando.client.transactions import write_paths
+from crescando.client.transactions.buffer import repeated_rows
 from crescando.spec import ClusterSpec
-from crescando.transactions import write_paths
-from crescando.transactions.buffer import repeated_rows
 from tests.scale import quick_cover
 
 

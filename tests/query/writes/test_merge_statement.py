@@ -10,9 +10,9 @@ import pytest
 
 import crescando
 from crescando import dbapi
+from crescando.client.transactions.merging.merge import Merge
 from crescando.errors import CrescandoError
 from crescando.schema import DataType
-from crescando.transactions.merging.merge import Merge
 from tests.branches import all_large
 
 pytestmark = pytest.mark.real_thresholds

@@ -7,10 +7,10 @@ import crescando
 from crescando import errors
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.futures.waiting import Deadline
+from crescando.client.transactions import write_paths
 from crescando.query.writes import insert
 from crescando.query.writes.insert_load import InsertLoad
 from crescando.query.writes.query_rows import QueryRows
-from crescando.transactions import write_paths
 from tests.tiny_pages import tiny_pages
 
 N_ROWS, SMALL_ROWS = 200, 20
@@ -180,7 +180,7 @@ def test_an_upsert_of_many_pages_returns_its_rows(store, pipe):
 
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
 def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, ending, monkeypatch):
-    monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
+    monkeypatch.setattr("crescando.client.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
     store.sql("BEGIN")
     try:
         store.sql("CREATE TABLE target AS SELECT * FROM source")
@@ -200,7 +200,7 @@ def test_a_transaction_loads_a_table_that_it_has_created(store, pipe, ending, mo
 
 
 def test_a_transaction_loads_the_table_that_it_reads(store, pipe, monkeypatch):
-    monkeypatch.setattr("crescando.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
+    monkeypatch.setattr("crescando.client.transactions.write_paths.BUSY_ROWS", 2 * SMALL_ROWS)
     store.sql("BEGIN")
     try:
         store.sql(f"INSERT INTO source SELECT id + {N_ROWS}, word FROM source")

@@ -8,13 +8,13 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.generation import Generation
+from crescando.client.transactions.atomic import inserts
+from crescando.client.transactions.atomic import update_guards as updates
+from crescando.client.transactions.buffer.enforcement import Enforcement
+from crescando.client.transactions.buffer.probes import Probe
 from crescando.query.ddl import truncation
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS
-from crescando.transactions.atomic import inserts
-from crescando.transactions.atomic import update_guards as updates
-from crescando.transactions.buffer.enforcement import Enforcement
-from crescando.transactions.buffer.probes import Probe
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation

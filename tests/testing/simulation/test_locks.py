@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
+from crescando.client.transactions.commit.rounds import Rounds
 from crescando.locking.queues import LockQueues
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.locks import LOCK_SITUATIONS
-from crescando.transactions.commit.rounds import Rounds
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation

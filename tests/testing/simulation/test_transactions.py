@@ -8,16 +8,16 @@ from msgspec.structs import replace
 
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.local_rows import physical_rows
+from crescando.client.transactions.buffer.limits import LimitedShape
+from crescando.client.transactions.buffer.read_point import ReadPoint
+from crescando.client.transactions.buffer.reads import ReadSet
+from crescando.client.transactions.commit import certification as commit
 from crescando.compute.statement.shape import Apply, Parameter
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
 from crescando.schema import DataType
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
-from crescando.transactions.buffer.limits import LimitedShape
-from crescando.transactions.buffer.read_point import ReadPoint
-from crescando.transactions.buffer.reads import ReadSet
-from crescando.transactions.commit import certification as commit
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
@@ -57,7 +57,7 @@ def unchecked(is_skipped):
                 overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
-        monkeypatch.setattr("crescando.transactions.commit.ending.commit", planted)
+        monkeypatch.setattr("crescando.client.transactions.commit.ending.commit", planted)
 
     return plant
 

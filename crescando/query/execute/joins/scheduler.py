@@ -172,8 +172,8 @@ class JoinScheduler:
     def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
         """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
         from crescando.client.bulk.queries import PinnedDispatcher
+        from crescando.client.transactions.dispatcher import TransactionDispatcher
         from crescando.query.execute.joins.transactions import run_in_transaction
-        from crescando.transactions.dispatcher import TransactionDispatcher
 
         run.check(is_change=False)
         if dispatcher.home is dispatcher:

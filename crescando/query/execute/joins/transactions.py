@@ -12,6 +12,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.stamps import Stamps, stamp_request, stamps_of
 from crescando.client.futures.waiting import wait
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.relations import Stored, on_table
 from crescando.compute.statement.shape import Aggregate, ColumnRef, Kind, Shape
@@ -21,7 +22,6 @@ from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
-from crescando.transactions.dispatcher import TransactionDispatcher
 
 _WHAT = "the statement"
 

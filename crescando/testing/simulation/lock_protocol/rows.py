@@ -14,13 +14,13 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import NULL
 from crescando.client.locks import foreign, long_waits, questions, requester
 from crescando.client.locks.table import LockTable
+from crescando.client.transactions.locks.implicit import TableClaims
 from crescando.locking import delegate, records
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import ADVISORY, Name
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.testing.simulation.lock_protocol.cluster import TABLES
 from crescando.testing.simulation.lock_protocol.model import GATE, Claim
-from crescando.transactions.locks.implicit import TableClaims
 
 ROWS = (0, 1, 2)
 

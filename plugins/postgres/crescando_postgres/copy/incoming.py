@@ -24,10 +24,10 @@ from crescando import (
     errors,
 )
 from crescando.client.execution.copied_rows import default_values, insert_copied
+from crescando.client.transactions.locks.load_locks import LoadLocks
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy
-from crescando.transactions.locks.load_locks import LoadLocks
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.rejections import Rejections
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
