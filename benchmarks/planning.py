@@ -20,7 +20,7 @@ from benchmarks.paper.plan import Plan
 from benchmarks.paper.workloads import create_tickets
 from benchmarks.report import progress, save
 from benchmarks.tickets.generate import tickets, value_bytes
-from crescando.runtime.interpreter import tune_interpreter
+from crescando.composition.runtime.interpreter import tune_interpreter
 
 GB = 1e9
 

@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
+    from crescando.composition.runtime.interpreter import tune_interpreter
     from crescando.expressions import functions
     from crescando.expressions.binder.arguments import expr
     from crescando.expressions.expression import Expr, col, lit, param
@@ -84,7 +85,6 @@ if TYPE_CHECKING:
     from crescando.query.description import Description
     from crescando.registry import plugin
     from crescando.roles.protocol.pins import PinnedPart, PinTicket
-    from crescando.runtime.interpreter import tune_interpreter
     from crescando.schema import (
         ColumnDef,
         DataType,
@@ -187,7 +187,7 @@ _EXPORTS = {
     "roles.protocol.pins": "PinnedPart PinTicket",
     "query.description": "Description",
     "registry": "plugin",
-    "runtime.interpreter": "tune_interpreter",
+    "composition.runtime.interpreter": "tune_interpreter",
     "schema": "ColumnDef DataType HashPartition RangePartition ReferencePartition TableSchema",
     "session.interactive": "SerializableTransaction",
     "session.pinned_snapshot": "Pinned",

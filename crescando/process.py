@@ -1,4 +1,4 @@
-"""The interface between a process core and its driver (`runtime/pump.py`).
+"""The interface between a process core and its driver (`composition/runtime/pump.py`).
 
 A core is a state machine without I/O, so it runs unchanged embedded, on a network node and in the simulator.
 In each *turn*, the driver calls ``on_*`` for every input, calls ``flush`` once, and carries out the `Output`

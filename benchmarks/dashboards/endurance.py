@@ -25,8 +25,8 @@ from benchmarks.dashboards.writes import RATE
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import markdown, progress
 from benchmarks.reuse import without_reuse
+from crescando.composition.runtime.interpreter import share_heap
 from crescando.errors import CrescandoError
-from crescando.runtime.interpreter import share_heap
 
 PARTS, SAMPLES = 10, 30
 """The rows of the report, and the samples of the resident memory in each."""

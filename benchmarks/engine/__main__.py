@@ -24,9 +24,9 @@ from benchmarks.engine import loading, reads, volume, writes
 from benchmarks.engine.plan import QUICK, Plan, Stock, tiny
 from benchmarks.report import machine, out_path, parser_of, progress, publish
 from benchmarks.verdicts import Outcome, outcome
+from crescando.composition.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_interpreter
 from crescando.compute import kernels
 from crescando.compute.warming import warm_kernels
-from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_interpreter
 
 MEASURES: dict[str, Callable[[Stock], Outcome]] = {
     "reads": reads.measure_reads,

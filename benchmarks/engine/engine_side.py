@@ -25,6 +25,7 @@ from crescando.client.data.arrow import arrow_table
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.shape import Column, Kind, Operation, Shape
@@ -34,7 +35,6 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.expressions.binder.arguments import read_template, update_template
 from crescando.expressions.binder.template import bind_template
 from crescando.expressions.values.columns import string_column
-from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId, Scope
 

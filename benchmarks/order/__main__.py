@@ -18,7 +18,7 @@ from benchmarks.order.load import VALUE_BYTES, closed_loop, put
 from benchmarks.peers.base import PEERS, Peer, PeerError, PeerResult
 from benchmarks.peers.trio import WARM_UP_S, Load
 from benchmarks.report import markdown, progress, save
-from crescando.runtime.interpreter import tune_interpreter
+from crescando.composition.runtime.interpreter import tune_interpreter
 
 LOADS = ((1, 1), (1024, 1), (16, 64))
 """The requests in flight and the writes per request."""

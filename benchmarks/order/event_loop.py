@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-from crescando.runtime.loop import new_event_loop
+from crescando.composition.runtime.loop import new_event_loop
 
 
 def run[T](main: Coroutine[Any, Any, T]) -> T:

@@ -15,10 +15,10 @@ from benchmarks.peers.lines import Lines
 from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import MEMBERS
 from crescando.certificates import Authority
+from crescando.composition.runtime.loop import LoopScheduler
 from crescando.nodes.address_book import AddressBook
 from crescando.roles.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
-from crescando.runtime.loop import LoopScheduler
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 

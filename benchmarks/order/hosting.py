@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from benchmarks.order.cores import Sender
 from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.composition.runtime.loop import LoopScheduler
+from crescando.composition.runtime.pump import Pump
 from crescando.process import ProcessCore
 from crescando.routing.rubberband.config import Rubberband
-from crescando.runtime.loop import LoopScheduler
-from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
 from crescando.transport.base import Transport
 from crescando.types import ProcessId

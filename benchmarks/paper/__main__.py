@@ -12,7 +12,7 @@ from typing import Any
 from benchmarks.paper import plots, scalability, trace, use_case
 from benchmarks.paper.plan import QUICK, Plan
 from benchmarks.report import ROOT, machine, progress
-from crescando.runtime.interpreter import tune_interpreter
+from crescando.composition.runtime.interpreter import tune_interpreter
 
 EXPERIMENTS: dict[str, Any] = {
     "scalability": (scalability.measure, plots.scalability),

@@ -20,6 +20,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import (
     LOCKED,
     ClosedError,
@@ -46,7 +47,6 @@ from crescando.routing.control import (
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transport.base import Transport
 from crescando.types import ProcessId

@@ -13,6 +13,7 @@ from crescando.backend.driver import resolving
 from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
+from crescando.composition.runtime.loop import LoopThread
 from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
 from crescando.roles.client.core import Client
@@ -34,7 +35,6 @@ from crescando.routing.control import (
     encode_message,
 )
 from crescando.routing.drafts import RESERVED_MAX
-from crescando.runtime.loop import LoopThread
 from crescando.schema import Fence, TableSchema
 from crescando.transport.base import Transport
 from crescando.types import FULL_RING

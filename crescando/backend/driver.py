@@ -32,6 +32,8 @@ from crescando.client.locks.table import LockTable
 from crescando.common.clock import perf_counter
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, cannot_wait
+from crescando.composition.runtime.loop import LoopThread
+from crescando.composition.runtime.pump import Pump
 from crescando.compute.guard import unguarded
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
@@ -47,8 +49,6 @@ from crescando.roles.protocol.requests import (
     RequestBatch,
     SchemaChanged,
 )
-from crescando.runtime.loop import LoopThread
-from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
 from crescando.types import FULL_RING, ProcessId
 

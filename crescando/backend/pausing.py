@@ -21,13 +21,13 @@ from crescando.backend.snapshots import Waiter
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.client.futures.waiting import DefaultTimeout
 from crescando.common.threads import Future
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.roles.client.single_run import FindLogged, SingleRunClient
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse, ReleasePin
 from crescando.roles.protocol.requests import LoadBegin
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.transport.base import Transport
 from crescando.types import LoadId, ProcessId
 

@@ -27,9 +27,9 @@ from functools import partial
 from threading import Lock
 
 from crescando.common.signals import refuse_reentry
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import TokenBatch
-from crescando.runtime.loop import LoopThread
 
 DRAIN_MAX = 1 << 11
 """The loop takes no further batch in one iteration once it has this many operations."""

@@ -25,6 +25,8 @@ from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.client.locks.table import LOST
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.composition.runtime.loop import LoopThread
+from crescando.composition.runtime.pump import Pump
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -50,8 +52,6 @@ from crescando.roles.protocol.requests import (
     SchemaChanged,
 )
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.runtime.loop import LoopThread
-from crescando.runtime.pump import Pump
 from crescando.transport.base import NetworkTransport, Transport
 from crescando.types import NO_POSITION, LoadId
 

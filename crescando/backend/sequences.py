@@ -28,13 +28,13 @@ from crescando.catalog.sequences import Sequence, bounds_of
 from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.common.threads import Future, new_mutex
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.roles.client.core import Client
 from crescando.roles.protocol.requests import SchemaChanged
 from crescando.routing.control import SetCounter
 from crescando.routing.sequences import SEVERAL, Counter, find
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import INTEGER_RANGE
 from crescando.transport.base import Transport

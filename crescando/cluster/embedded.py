@@ -34,6 +34,8 @@ from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_store
 from crescando.composition.hosting import Processes
 from crescando.composition.kernel_demand import load_kernels_on_demand
+from crescando.composition.runtime.loop import LoopThread, require_native_threads
+from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.composition.sole_replica import SoleReplica
 from crescando.compute.warming import load_linked
 from crescando.dashboard import PORT
@@ -45,8 +47,6 @@ from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread, require_native_threads
-from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.session.store import Store, checked_atomic
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport

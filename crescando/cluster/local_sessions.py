@@ -13,9 +13,9 @@ from crescando.backend.sequences import Reserves
 from crescando.cluster.router_group import RouterGroup
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import ReadRounds
 from crescando.errors import DiskError
-from crescando.runtime.loop import LoopThread
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 

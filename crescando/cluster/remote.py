@@ -33,6 +33,7 @@ from crescando.common.logs import get_logger
 from crescando.common.signals import refuse_reentry
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.naming import ProcessName, identify
+from crescando.composition.runtime.loop import LoopThread, new_event_loop
 from crescando.compute.warming import load_linked
 from crescando.errors import (
     CredentialsError,
@@ -66,7 +67,6 @@ from crescando.routing.comparison import Difference
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.session.store import Store, checked_atomic
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from crescando.common.clock import time
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.quorum import Membership
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
 from crescando.roles.protocol.discovery import is_transient
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
 ROUTERS_POLL_S = 0.01

@@ -26,6 +26,7 @@ from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.composition.runtime.loop import require_native_threads
 from crescando.durability.receipts import Outcomes
 from crescando.errors import (
     CredentialsError,
@@ -39,7 +40,6 @@ from crescando.errors import (
 from crescando.registry import select
 from crescando.roles.client.single_run import SingleRunClient
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import require_native_threads
 from crescando.spec import ClusterSpec
 
 logger = get_logger(__name__)

@@ -14,12 +14,12 @@ from crescando.common.clock import time
 from crescando.composition.assembly import Assembly
 from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.store import StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
 NODE_PREFIXES = {"storage": "s", "super": "u"}

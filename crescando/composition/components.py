@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.plugin import ConsensusContext, create_member
 from crescando.engine.base import Engine
@@ -21,7 +22,6 @@ from crescando.routing.base import Multicast
 from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.store import Founding, StoreConfig
-from crescando.runtime.loop import LoopThread
 from crescando.spec import COMPONENTS, ClusterSpec, default_min_replicas
 from crescando.transport.base import Codec, NetworkTransport, Transport
 from crescando.transport.credentials import Credentials

@@ -23,6 +23,9 @@ from crescando.common.logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
 from crescando.composition.readers import DirectTotals, LoggedScan, Readers
+from crescando.composition.runtime.loop import LoopThread
+from crescando.composition.runtime.pump import Pump
+from crescando.composition.runtime.scan_threads import ScanThreads, other_threads_s, worked_s
 from crescando.composition.sole_replica import SoleReplica
 from crescando.consensus.plugin import refusal
 from crescando.engine.atomic_writes import can_speculate
@@ -38,14 +41,11 @@ from crescando.roles.storage.scheduler.backpressure import MEASURE_S, MemoryGaug
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
-from crescando.runtime.loop import LoopThread
-from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import ScanThreads, other_threads_s, worked_s
 from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
 if TYPE_CHECKING:
-    from crescando.runtime.metering import Meter
+    from crescando.composition.runtime.metering import Meter
 
 logger = get_logger(__name__)
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from functools import partial
 
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopScheduler
 from crescando.compute.warming import warm_kernels
-from crescando.runtime.loop import LoopScheduler
 
 ROWS = 50_000
 """A store of this size loads them, after the wait that spares a short program."""

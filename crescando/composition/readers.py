@@ -22,6 +22,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.memory.pool import RETRY_S
 from crescando.common.clock import time
 from crescando.common.threads import StoreThread, in_one_step, new_mutex
+from crescando.composition.runtime.scan_threads import run_within
 from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import executors
@@ -37,7 +38,6 @@ from crescando.roles.protocol.requests import (
     SinglePageRead,
 )
 from crescando.roles.storage.scheduler.deferred import Slice
-from crescando.runtime.scan_threads import run_within
 from crescando.types import FULL_RING, Position
 
 INLINE_WORK = 1_000_000

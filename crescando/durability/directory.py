@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from crescando.common.logs import get_logger
 from crescando.common.paths import local_path
+from crescando.composition.runtime.scan_threads import ScanThreads
 from crescando.durability.catalog import directory_of
 from crescando.durability.disk import TEMP_SUFFIX, Disk, ReadableDisk, damaged
 from crescando.durability.format import MARKER as MARKER
@@ -43,7 +44,6 @@ from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.levels import DISK_FORMATS, LEVEL, PREVIOUS_LEVEL
 from crescando.routing.store import StoreConfig
-from crescando.runtime.scan_threads import ScanThreads
 from crescando.spec import Durability
 from crescando.types import ProcessId
 

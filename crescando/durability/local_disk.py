@@ -23,12 +23,12 @@ from posixpath import basename, dirname
 from zlib import crc32
 
 from crescando.common.threads import Future, Mutex
+from crescando.composition.runtime.scan_threads import ScanThreads
 from crescando.durability.disk import TEMP_SUFFIX, sync_directory, sync_file, unwritable
 from crescando.durability.format import MARKER
 from crescando.durability.lock import DirectoryLock, replaced
 from crescando.durability.manifest import MANIFEST
 from crescando.errors import DiskError
-from crescando.runtime.scan_threads import ScanThreads
 
 _APPEND = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0)
 

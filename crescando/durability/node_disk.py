@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from crescando.common.clock import monotonic
 from crescando.common.threads import Future
+from crescando.composition.runtime.scan_threads import ScanThreads
 from crescando.durability.disk import UnwritableError
 from crescando.durability.local_disk import LocalDisk
 from crescando.durability.lock import DirectoryLock
-from crescando.runtime.scan_threads import ScanThreads
 
 TIMED_BYTES_MAX = 256 << 10
 """The time of a longer append depends on its size."""

@@ -1,7 +1,7 @@
 """The interface through which an engine runs tasks in parallel; the engine has no threads of its own.
 
 Tasks submitted together must not wait for one another or modify what another reads. Their results are used
-in task order, so scheduling affects only speed. `runtime.scan_threads` supplies the thread pool.
+in task order, so scheduling affects only speed. `composition.runtime.scan_threads` supplies the thread pool.
 """
 
 from __future__ import annotations

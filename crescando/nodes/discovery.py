@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from crescando.composition.components import make_client_transport
+from crescando.composition.runtime.loop import LoopThread, new_event_loop
+from crescando.composition.runtime.pump import Pump
 from crescando.errors import CrescandoError
 from crescando.nodes.address_book import AddressBook, addresses_of
 from crescando.roles.protocol.discovery import (
@@ -29,8 +31,6 @@ from crescando.roles.protocol.discovery import (
     node_of,
 )
 from crescando.routing.roster import Roster, newest
-from crescando.runtime.loop import LoopThread, new_event_loop
-from crescando.runtime.pump import Pump
 from crescando.transport.base import NetworkTransport
 from crescando.transport.credentials import FileCredentials
 from crescando.types import ProcessId

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 import crescando
+from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads, worked_s
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.task import ScanTask
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult
-from crescando.runtime.scan_threads import HelperPool, ScanThreads, worked_s
 from crescando.spec import ClusterSpec
 from tests.cluster.test_failures import wait_for
 

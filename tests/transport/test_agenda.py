@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.runtime.loop import TURNS_S, LoopScheduler
+from crescando.composition.runtime.loop import TURNS_S, LoopScheduler
 
 
 def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, LoopScheduler, list[str]], None]) -> list[str]:

@@ -11,13 +11,13 @@ from collections.abc import Callable, Sequence
 from http import HTTPStatus
 
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.metrics import Family, exposition
 from crescando.roles.protocol.discovery import NodeStatus
 from crescando.routing.store import decode_config
-from crescando.runtime.loop import LoopThread
 
 
 def missing_package() -> str:

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 
 from crescando.composition.components import Components
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread
+from crescando.composition.runtime.pump import Pump
 from crescando.errors import CredentialsError, SpecError
 from crescando.nodes.client_limits import changed_limits
 from crescando.nodes.monitor.inspection import describe_processes
@@ -26,8 +28,6 @@ from crescando.roles.protocol.discovery import (
     ProcessAddress,
     node_of,
 )
-from crescando.runtime.loop import LoopThread
-from crescando.runtime.pump import Pump
 from crescando.spec import ClientLimits, ClusterSpec
 from crescando.transport.addresses import parse_address
 from crescando.transport.base import NetworkTransport

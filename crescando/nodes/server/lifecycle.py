@@ -15,6 +15,7 @@ from pathlib import Path
 from types import FrameType
 
 from crescando.common.logs import get_logger
+from crescando.composition.runtime.interpreter import tune_interpreter
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.credentials import certificate_for
@@ -22,7 +23,6 @@ from crescando.nodes.discovery import survey
 from crescando.nodes.recovery.startup import NodeRefusedError
 from crescando.nodes.server.node import Node
 from crescando.process import LEFT
-from crescando.runtime.interpreter import tune_interpreter
 from crescando.transport.credentials import FileCredentials
 
 _log = get_logger(__name__)

@@ -29,6 +29,10 @@ from crescando.common.cgroups import usable_cores
 from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.hosting import Processes
+from crescando.composition.runtime.loop import LoopThread, new_event_loop
+from crescando.composition.runtime.metering import Meter
+from crescando.composition.runtime.pump import Pump
+from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.compute.warming import hasten, warm_kernels
 from crescando.compute.warming.sources import FOR_LOADS
 from crescando.durability.directory import DataDirectory, locked
@@ -87,10 +91,6 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import decode_config
-from crescando.runtime.loop import LoopThread, new_event_loop
-from crescando.runtime.metering import Meter
-from crescando.runtime.pump import Pump
-from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials, FileCredentials

@@ -6,8 +6,8 @@ import random
 from collections.abc import Callable
 from typing import Any
 
+from crescando.composition.runtime.pump import Pump
 from crescando.process import ProcessCore
-from crescando.runtime.pump import Pump
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.transport.base import Channel, Endpoint, Transport
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime, VirtualTimer

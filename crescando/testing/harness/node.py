@@ -13,10 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from crescando.composition.runtime.pump import Pump
 from crescando.engine.atomic_writes import can_speculate
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
-from crescando.runtime.pump import Pump
 from crescando.transport.base import Channel, Endpoint, Transport
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime, VirtualTimer
 from crescando.types import ProcessId

@@ -20,6 +20,7 @@ from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
+from crescando.composition.runtime.pump import Pump
 from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
@@ -28,7 +29,6 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.single_run import SingleRunClient
 from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.routing.store import StoreConfig
-from crescando.runtime.pump import Pump
 from crescando.session.store import Session
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log

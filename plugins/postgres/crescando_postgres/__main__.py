@@ -266,7 +266,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             parser.error(f"--{name} applies only if --db is a cluster's URL{hint}")
     service.prepare_process()
     # The command itself reports a failed disk, without the stack of the process that noticed it.
-    logging.getLogger("crescando.runtime.pump").addFilter(
+    logging.getLogger("crescando.composition.runtime.pump").addFilter(
         lambda x: "stopped: DiskError" not in x.getMessage()
     )
     try:

@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection
 import numpy as np
 import pytest
 
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.statement.shape import Operation
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
-from crescando.runtime.scan_threads import HelperPool
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.reports import reports

@@ -5,6 +5,7 @@ from random import Random
 import msgspec
 import pytest
 
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dictionary_view import DictionaryView
 from crescando.compute.statement.load_steps import (
@@ -25,7 +26,6 @@ from crescando.engine.scan.generations import Generations
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.engine.scan.task import ScanTask
 from crescando.engine.storage.locator import Locator
-from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine import differential, evolving

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import numpy as np
 import pytest
 
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.statement.shape import Kind, Shape
@@ -22,7 +23,6 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match.extents import divided
 from crescando.engine.scan.task import ScanTask
 from crescando.engine.storage.segment import Block
-from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Play, Shares, one_engine, split

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.columns import dictionary
 from crescando.compute.expressions import aggregate, grouping, predicates
 from crescando.compute.expressions import evaluate as terms
@@ -50,7 +51,6 @@ from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write import splitting
 from crescando.engine.storage import dictionary_upkeep, string_cleanup, table, zones
 from crescando.engine.storage import segment_set as holding
-from crescando.runtime.scan_threads import HelperPool
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
 from tests.scale import quick_cases, scaled

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from crescando.composition.hosting import HostedProcess, Processes
+from crescando.composition.runtime.pump import Pump
 from crescando.durability.directory import DataDirectory
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.monitor.vitals import Gauges
@@ -19,7 +20,6 @@ from crescando.nodes.recovery import from_disk, startup
 from crescando.nodes.server import node as node_module
 from crescando.process import Usage
 from crescando.roles.protocol.discovery import node_of
-from crescando.runtime.pump import Pump
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.loop import VirtualLoop
 from crescando.transport.base import Channel, Transport

@@ -17,6 +17,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 from crescando.composition.components import make_client
+from crescando.composition.runtime.interpreter import tune_interpreter
+from crescando.composition.runtime.pump import Pump
 from crescando.nodes.clusterfile import NodeEntry, _parse, role_of
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import one_by_one
@@ -25,8 +27,6 @@ from crescando.roles.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.control import CreateTable, encode_message
 from crescando.routing.moves import Expand, Replace
 from crescando.routing.rubberband.healing import plan_change
-from crescando.runtime.interpreter import tune_interpreter
-from crescando.runtime.pump import Pump
 from crescando.testing.checks.workload import SCHEMA, Workload, rows_of
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.verdict import Verdict

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import cast
 
-from crescando.runtime.loop import LoopThread, new_event_loop
+from crescando.composition.runtime.loop import LoopThread, new_event_loop
 
 Address = tuple[str, int]
 

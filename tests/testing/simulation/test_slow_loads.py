@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from crescando.composition.runtime.pump import Pump
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.errors import RefusedError
 from crescando.process import Output
@@ -14,7 +15,6 @@ from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
 from crescando.roles.protocol.loads import ChunkAck
 from crescando.roles.protocol.requests import Request, StagedChunk, load_digest
-from crescando.runtime.pump import Pump
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import FULL_RING, LoadId, ProcessId
 

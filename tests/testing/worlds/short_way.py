@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from crescando.client.execution.local_rows import outcome_of
 from crescando.composition.readers import Readers, ReplicaScan, decline_all
+from crescando.composition.runtime.pump import Pump
 from crescando.composition.sole_replica import SoleReplica
 from crescando.compute.statement.shape import Kind
 from crescando.engine.scan import ScanEngine
@@ -26,7 +27,6 @@ from crescando.roles.protocol.requests import MultiPartRead, ReadOutcome
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.routing.moves import Contract
-from crescando.runtime.pump import Pump
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.isolation import ReadBounds
 from crescando.testing.checks.judge import ConfigJudge

@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from crescando.composition.runtime.scan_threads import HelperPool
 from crescando.compute.statement.row_errors import NO_MEMORY
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs import division, totals
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.errors import QueryMemoryError
-from crescando.runtime.scan_threads import HelperPool
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.scan.programs.harness import BackwardWorkers, Recorded, dividing, routed, spy
 

@@ -7,11 +7,11 @@ from contextvars import ContextVar
 
 import pytest
 
-from crescando.runtime.loop import LoopThread
+from crescando.composition.runtime.loop import LoopThread
 
 SCRIPT = """
 import os
-from crescando.runtime.loop import LoopThread
+from crescando.composition.runtime.loop import LoopThread
 os.close(0)
 loop = LoopThread("test")
 print(loop.call(lambda: 6 * 7, 60))

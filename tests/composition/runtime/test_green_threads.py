@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 import crescando
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import SpecError
-from crescando.runtime.loop import LoopThread
 
 
 @pytest.mark.parametrize(

@@ -2,15 +2,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from crescando.runtime.metering import Meter
+from crescando.composition.runtime.metering import Meter
 from crescando.testing.acceptance import launched
 from tests.scale import full_only
 
 
 def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
     clock = SimpleNamespace(ns=0)
-    monkeypatch.setattr("crescando.runtime.metering.thread_time_ns", lambda: clock.ns)
-    monkeypatch.setattr("crescando.runtime.metering.process_time_ns", lambda: clock.ns)
+    monkeypatch.setattr("crescando.composition.runtime.metering.thread_time_ns", lambda: clock.ns)
+    monkeypatch.setattr("crescando.composition.runtime.metering.process_time_ns", lambda: clock.ns)
 
     def spend(ms):
         clock.ns += ms * 1_000_000

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from crescando.common.clock import time
 from crescando.common.threads import StoreThread
-from crescando.runtime.affinity import ThreadAffinity
+from crescando.composition.runtime.affinity import ThreadAffinity
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from crescando.composition.runtime.pump import Pump
 from crescando.errors import InvariantError, RemoteProtocolError
 from crescando.process import Output
-from crescando.runtime.pump import Pump
 from crescando.transport.inprocess import InProcessHub
 from crescando.types import ProcessId
 from tests.transport.witness import A, Agenda, B, Witness, World

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S
+from crescando.composition.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S
 from tests.scale import quick_cases
 
 TUNED = """

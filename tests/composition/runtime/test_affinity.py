@@ -10,10 +10,10 @@ from queue import SimpleQueue
 
 import pytest
 
-from crescando.runtime import affinity as seating
-from crescando.runtime import scan_threads as scanning
-from crescando.runtime.affinity import ThreadAffinity
-from crescando.runtime.scan_threads import HelperPool
+from crescando.composition.runtime import affinity as seating
+from crescando.composition.runtime import scan_threads as scanning
+from crescando.composition.runtime.affinity import ThreadAffinity
+from crescando.composition.runtime.scan_threads import HelperPool
 
 moves = pytest.mark.skipif(
     sys.platform != "linux" or len(os.sched_getaffinity(0)) < 2, reason="threads cannot be moved"
