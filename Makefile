@@ -38,7 +38,7 @@ PLACEMENT_TESTS := tests/client/transactions tests/query/writes tests/client/bul
 
 BRANCH_SAMPLE := tests/client/transactions/test_row_locks.py tests/client/transactions/constraints/test_enforcement.py tests/query/test_atomic.py
 BRANCH_TESTS := tests/query/writes tests/query/ddl tests/client/transactions tests/engine/scan/programs/reuse \
-	tests/interrupts tests/durability/test_power_failures.py \
+	tests/interrupts tests/composition/durability/test_power_failures.py \
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
 	$(patsubst %,tests/cluster/test_%.py,alteration feeds) $(call SERVER_TESTS,ddl_rollback ddl_transactions writes)
 
@@ -134,7 +134,7 @@ quick: $(READY) ## Run only the unit tests
 
 OLDEST_TESTS ?= tests/client tests/cli tests/roles/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
 	tests/compute/kernels tests/compute/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
-	tests/durability/test_reopen.py tests/durability/test_damage.py tests/catalog $(wildcard tests/client/transactions/test_row_*.py)
+	tests/composition/durability/test_reopen.py tests/composition/durability/test_damage.py tests/catalog $(wildcard tests/client/transactions/test_row_*.py)
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
 	$(BIN)/uv pip install --quiet --python build/oldest --resolution lowest-direct -e '.[test]'
@@ -195,7 +195,7 @@ torture-hosts: $(READY) ## Cut, throttle, kill and replace hosts in network name
 	$(BIN)/python -m tests.nodes.torture.hosts --minutes $(MINUTES) $(NETWORK)
 
 torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
-	$(BIN)/python -m tests.durability.torture
+	$(BIN)/python -m tests.composition.durability.torture
 
 soak-%: kernels ## Run one of the soaks listed below; SEEDS sets its size
 	$(BIN)/python -m tests.soaks $* $(SEEDS)

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from crescando.client.execution import unread
 from crescando.cluster import closing
 from crescando.composition import hosting
-from crescando.durability import journal
+from crescando.composition.durability import journal
 from tests.logs import caplog  # noqa: F401
 from tests.scale import FULL, full_only
 

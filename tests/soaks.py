@@ -53,7 +53,7 @@ SOAKS = {
     ),
     "disk": Soak(
         "Simulate power failures and failing disks",
-        "CRESCANDO_DISK_SEEDS={seeds} " + PYTEST + " tests/durability/test_simulation.py",
+        "CRESCANDO_DISK_SEEDS={seeds} " + PYTEST + " tests/composition/durability/test_simulation.py",
         1_000,
     ),
     "elastic": Soak(

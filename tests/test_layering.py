@@ -97,7 +97,7 @@ def test_package_is_named_by_its_folder() -> None:
 
 
 PLANTED_IMPORTS = [
-    ("client/table", "crescando.durability.format"),
+    ("client/table", "crescando.composition.durability.format"),
     ("roles/limits", "crescando.session.store"),
     ("catalog/names", "crescando.schema"),
     ("query/logical/__init__", "crescando.query.cut"),

@@ -37,17 +37,17 @@ from crescando.client.futures.procedures import procedure
 from crescando.common.clock import time
 from crescando.common.paths import local_path
 from crescando.common.threads import Future
+from crescando.composition.durability.catalog import schemas_of, settled, table_of
+from crescando.composition.durability.directory import MARKER, locked, read_marker
+from crescando.composition.durability.format import Counter, Manifest, Marker, State
+from crescando.composition.durability.local_disk import LocalDisk, LocalSource
+from crescando.composition.durability.lock import DirectoryLock
+from crescando.composition.durability.manifest import read_manifest
+from crescando.composition.durability.parquet import read_chunks
+from crescando.composition.durability.progress import Progress
+from crescando.composition.durability.recovery import generation_path
 from crescando.compute.statement.partitioner import RejectedKeyError
 from crescando.compute.statement.shape import Column
-from crescando.durability.catalog import schemas_of, settled, table_of
-from crescando.durability.directory import MARKER, locked, read_marker
-from crescando.durability.format import Counter, Manifest, Marker, State
-from crescando.durability.local_disk import LocalDisk, LocalSource
-from crescando.durability.lock import DirectoryLock
-from crescando.durability.manifest import read_manifest
-from crescando.durability.parquet import read_chunks
-from crescando.durability.progress import Progress
-from crescando.durability.recovery import generation_path
 from crescando.errors import (
     CrescandoError,
     DiskError,

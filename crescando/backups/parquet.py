@@ -14,13 +14,13 @@ from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_stored import stored_arrow
+from crescando.composition.durability import format as stored
+from crescando.composition.durability.catalog import schemas_of
+from crescando.composition.durability.disk import Disk
+from crescando.composition.durability.manifest import write_manifest
+from crescando.composition.durability.parquet import file_path, stored_column
 from crescando.compute.statement.partition import carries_positions
 from crescando.compute.statement.shape import Column
-from crescando.durability import format as stored
-from crescando.durability.catalog import schemas_of
-from crescando.durability.disk import Disk
-from crescando.durability.manifest import write_manifest
-from crescando.durability.parquet import file_path, stored_column
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 FILE_BYTES = 8 << 20

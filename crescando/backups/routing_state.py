@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from crescando.durability.catalog import directory_of, plugin_of, stored_plugin
-from crescando.durability.format import State
+from crescando.composition.durability.catalog import directory_of, plugin_of, stored_plugin
+from crescando.composition.durability.format import State
 from crescando.errors import CrescandoError, PluginError, RefusedError
 from crescando.registry import current_name
 from crescando.routing.control import Restore

@@ -261,7 +261,7 @@ def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> 
 
 
 def _report_set_aside(file: ClusterFile) -> None:
-    from crescando.durability.set_aside import HINT, describe_set_aside
+    from crescando.composition.durability.set_aside import HINT, describe_set_aside
     from crescando.nodes.launch.doctor import set_aside_here
 
     if paths := set_aside_here(file):

@@ -47,7 +47,7 @@ def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> Non
 
 def is_missing(target: str) -> bool:
     """Return whether the target is a path that holds no store."""
-    from crescando.durability.directory import MARKER
+    from crescando.composition.durability.directory import MARKER
 
     return target != MEMORY and "://" not in target and not (Path(target).expanduser() / MARKER).exists()
 
@@ -95,7 +95,7 @@ def open_target(
 def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store[Any]]:
     """Create a store, and delete it again if it ends without tables and no other process has opened it."""
     from crescando.cluster.commands import open_directory
-    from crescando.durability.directory import MARKER
+    from crescando.composition.durability.directory import MARKER
 
     root = Path(target).expanduser().resolve()
     created = [path for path in (root, *root.parents) if not path.exists()]
@@ -114,9 +114,9 @@ def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store
 
 def _delete_store(root: Path, marker: bytes) -> None:
     """Delete the files of a closed store if nobody else has used it. Every open rewrites the marker."""
-    from crescando.durability.directory import MARKER, locked
-    from crescando.durability.lock import LOCK, PARTICIPANTS, SHARED_LOCK
-    from crescando.durability.recovery import Recovery
+    from crescando.composition.durability.directory import MARKER, locked
+    from crescando.composition.durability.lock import LOCK, PARTICIPANTS, SHARED_LOCK
+    from crescando.composition.durability.recovery import Recovery
 
     if is_missing(str(root)):
         return

@@ -31,6 +31,10 @@ from crescando.common.paths import is_url
 from crescando.common.signals import refuse_reentry
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import Components
+from crescando.composition.durability.directory import checked_root, locked
+from crescando.composition.durability.local_disk import LocalSource
+from crescando.composition.durability.lock import excluding_writers, in_use, is_shared
+from crescando.composition.durability.recovery import Recovery
 from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_store
 from crescando.composition.hosting import Processes
 from crescando.composition.kernel_demand import load_kernels_on_demand
@@ -39,10 +43,6 @@ from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.composition.sole_replica import SoleReplica
 from crescando.compute.warming import load_linked
 from crescando.dashboard import PORT
-from crescando.durability.directory import checked_root, locked
-from crescando.durability.local_disk import LocalSource
-from crescando.durability.lock import excluding_writers, in_use, is_shared
-from crescando.durability.recovery import Recovery
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from crescando.durability.disk import unwritable
-from crescando.durability.lock import DirectoryLock, LockFile
+from crescando.composition.durability.disk import unwritable
+from crescando.composition.durability.lock import DirectoryLock, LockFile
 from crescando.errors import CredentialsError
 from crescando.transport.credentials import FileCredentials, check_private
 from crescando.transport.identity import SCHEME

@@ -3,7 +3,7 @@
 The holder runs an embedded cluster that serves the directory. A thread in each process watches the
 `sharing_locks`, and pauses the sessions of its process for the holder's exit (`handover`). The first process
 to find the directory free opens it. All sessions then rejoin as after the restart of any cluster, and resend
-what the log lacks (`durability.receipts`).
+what the log lacks (`composition.durability.receipts`).
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.composition.durability.receipts import Outcomes
 from crescando.composition.runtime.loop import require_native_threads
-from crescando.durability.receipts import Outcomes
 from crescando.errors import (
     CredentialsError,
     CrescandoError,

@@ -23,13 +23,25 @@ from crescando.cluster.handover import POLL_S, Exit, Phase, State, Status
 from crescando.cluster.served import ACCESS, URL, served_url
 from crescando.common.clock import time
 from crescando.composition.components import Components
-from crescando.durability.directory import DataDirectory, check_kind, checked_root, locked, read_marker
-from crescando.durability.disk import unwritable
-from crescando.durability.local_disk import LocalSource
-from crescando.durability.lock import PARTICIPANTS, SHARED_LOCK, LockFile, make_directory, replaced
-from crescando.durability.ownership import Ownership
-from crescando.durability.receipts import OUTCOMES, Outcomes, recovered_receipts
-from crescando.durability.recovery import Recovery, generation_path
+from crescando.composition.durability.directory import (
+    DataDirectory,
+    check_kind,
+    checked_root,
+    locked,
+    read_marker,
+)
+from crescando.composition.durability.disk import unwritable
+from crescando.composition.durability.local_disk import LocalSource
+from crescando.composition.durability.lock import (
+    PARTICIPANTS,
+    SHARED_LOCK,
+    LockFile,
+    make_directory,
+    replaced,
+)
+from crescando.composition.durability.ownership import Ownership
+from crescando.composition.durability.receipts import OUTCOMES, Outcomes, recovered_receipts
+from crescando.composition.durability.recovery import Recovery, generation_path
 from crescando.errors import DeadlineError, DiskError, SpecError
 from crescando.spec import ClusterSpec, Durability
 

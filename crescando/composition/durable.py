@@ -12,14 +12,14 @@ from msgspec.structs import replace as replace_fields
 from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
+from crescando.composition.durability.catalog import plugin_of, with_state
+from crescando.composition.durability.directory import DataDirectory, check_kind, read_marker, restored
+from crescando.composition.durability.disk import Disk, ReadableDisk, UnwritableError
+from crescando.composition.durability.format import Marker, State
+from crescando.composition.durability.local_disk import LocalDisk
+from crescando.composition.durability.recovery import Recovery
+from crescando.composition.durability.set_aside import SET_ASIDE
 from crescando.composition.restart_ring import replication_after, restart_config
-from crescando.durability.catalog import plugin_of, with_state
-from crescando.durability.directory import DataDirectory, check_kind, read_marker, restored
-from crescando.durability.disk import Disk, ReadableDisk, UnwritableError
-from crescando.durability.format import Marker, State
-from crescando.durability.local_disk import LocalDisk
-from crescando.durability.recovery import Recovery
-from crescando.durability.set_aside import SET_ASIDE
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, PluginError
 from crescando.registry import Plugin, select

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, combinations, islice, permutations
 
-from crescando.durability.format import State
+from crescando.composition.durability.format import State
 from crescando.errors import PluginError
 from crescando.routing.placement import rule_of
 from crescando.routing.rubberband.config import Rubberband

@@ -20,7 +20,7 @@ from typing import Any
 from crescando.common.paths import local_path
 from crescando.common.text import utf8_text
 from crescando.composition.assembly import InitialProcesses
-from crescando.durability.roster_file import ROSTER
+from crescando.composition.durability.roster_file import ROSTER
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
 from crescando.routing.roster import Roster, location_of, name_order

@@ -12,8 +12,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from crescando.durability.log_ends_file import LogEndsFile
-from crescando.durability.roster_file import RosterFile
+from crescando.composition.durability.log_ends_file import LogEndsFile
+from crescando.composition.durability.roster_file import RosterFile
 from crescando.nodes.discovery import NodeClient
 from crescando.process import LEFT
 from crescando.roles.protocol.discovery import Layout, RosterReply, ShareRoster, node_of

@@ -10,7 +10,7 @@ import crescando
 from crescando.cli.main import main
 from crescando.cluster.commands import open_directory
 from crescando.errors import DiskError, SpecError
-from tests.durability.test_space import on_volume, output_of, python, unshared
+from tests.composition.durability.test_space import on_volume, output_of, python, unshared
 
 OWNER, OTHER = 65_534, 65_533
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

@@ -18,8 +18,8 @@ from crescando.errors import (
 )
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.cluster.stores import standstill
-from tests.durability.sample import Thirds, stage, write_crashed
-from tests.durability.torture import Site
+from tests.composition.durability.sample import Thirds, stage, write_crashed
+from tests.composition.durability.torture import Site
 from tests.nodes.test_reconnect import await_disconnection
 from tests.scale import full_only
 

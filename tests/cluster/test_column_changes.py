@@ -83,7 +83,7 @@ def test_storage_and_the_client_compute_the_same_columns(key, options, storages,
 
 def test_writers_continue_and_the_log_replays_the_change(tmp_path, client_copies, monkeypatch):
     # No checkpoint may replace the log, or change the files while they are copied.
-    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
+    monkeypatch.setattr("crescando.composition.durability.journal.CHEAP_SHARE", 1.0)
     first_rows = "SELECT * FROM t WHERE id < 3 ORDER BY id"
     expected = [(-1, "7", "new"), (0, "1", "later"), (1, "5", "changed")]
     with crescando.open(tmp_path / "store") as store, ThreadPoolExecutor(1) as pool:
@@ -129,7 +129,7 @@ def test_shared_arrays_stay_unchanged_for_pins_and_rollbacks(client_copies):
 
 @pytest.mark.parametrize("partition", [crescando.HashPartition(), crescando.ReferencePartition(), Thirds])
 def test_replicas_and_their_logs_draw_the_same_values(tmp_path, partition, client_copies, monkeypatch):
-    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
+    monkeypatch.setattr("crescando.composition.durability.journal.CHEAP_SHARE", 1.0)
     spec, rows = ClusterSpec(storages=3, replication=2), {"id": list(range(300))}
     with all_large(), crescando.open(tmp_path / "store", spec=spec) as store:
         store.create_table("t", like=rows, primary_key="id", partition=partition).insert(rows).result()

@@ -16,7 +16,7 @@ import pytest
 import crescando
 from crescando.cluster import handover
 from crescando.cluster.handover import Phase, Stage, State, Status
-from crescando.durability import receipts
+from crescando.composition.durability import receipts
 from crescando.engine.write_results import Count, Written
 from crescando.errors import OperationError, RowsRejectedError
 from crescando.types import FULL_RING, ProcessId
@@ -26,7 +26,7 @@ from tests.scale import scaled
 __all__ = ["path"]
 
 DYING = """
-from crescando.durability.log import LogWriter
+from crescando.composition.durability.log import LogWriter
 append, n_left = LogWriter.append, {n_records}
 def dying(log, record, sync):
     global n_left
@@ -138,7 +138,7 @@ def test_an_outcome_that_the_successor_cannot_report_is_unknown(path, monkeypatc
 
 def test_a_write_whose_receipt_omits_its_rows_takes_effect_once(path):
     with holder_process(path) as holder, crescando.open(path, shared=True) as store:
-        limit = "from crescando.durability import receipts; receipts.RETURNED_BYTES_MAX = 0"
+        limit = "from crescando.composition.durability import receipts; receipts.RETURNED_BYTES_MAX = 0"
         instruct(holder, limit + DYING.format(n_records=1, is_logged=True))
         with pytest.raises(OperationError) as raised:
             store.sql(INCREMENT)

@@ -14,7 +14,7 @@ from crescando.errors import MemoryFullError
 from crescando.routing.events import Dropped
 from crescando.spec import ClusterSpec, HealingPolicy, RouterLimits, StorageLimits, SuperTiming
 from tests.cluster.test_failures import wait_for
-from tests.durability.sample import stage
+from tests.composition.durability.sample import stage
 from tests.scale import full_only
 
 LIMIT = 1_000_000

@@ -184,7 +184,7 @@ def test_writers_continue_while_a_constraint_becomes_valid(store):
 @pytest.mark.parametrize("change", [UNIQUE, NOT_NULL, REFERENCE])
 def test_a_crash_leaves_the_old_definition_and_the_writes(tmp_path, change, monkeypatch):
     # No checkpoint may change the files while they are copied.
-    monkeypatch.setattr("crescando.durability.journal.CHEAP_SHARE", 1.0)
+    monkeypatch.setattr("crescando.composition.durability.journal.CHEAP_SHARE", 1.0)
     with crescando.open(tmp_path / "store") as store:
         create_tables(store)
         with validating(store, change):

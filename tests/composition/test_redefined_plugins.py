@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando import registry
-from crescando.durability import catalog
+from crescando.composition.durability import catalog
 from crescando.errors import PluginError
 from crescando.routing import BaseConfig
 from tests.client.partitioners import defined

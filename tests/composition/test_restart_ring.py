@@ -2,9 +2,9 @@
 
 import pytest
 
+from crescando.composition.durability.catalog import state_of
+from crescando.composition.durability.format import State
 from crescando.composition.durable import resume_assembly
-from crescando.durability.catalog import state_of
-from crescando.durability.format import State
 from crescando.errors import PluginError
 from crescando.spec import ClusterSpec
 

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from crescando.durability.disk import unwritable
+from crescando.composition.durability.disk import unwritable
 from crescando.engine.base import EncodedChunk
 from crescando.engine.scan.former_rows import ScanFormerRows
 from crescando.nodes.monitor.causes import Causes

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.nodes.launch.run_directory import is_alive
 from tests.cluster.test_memory_limit import LIMIT, accepts, count, create, fill, rows
-from tests.durability.torture import ROOT, Site
+from tests.composition.durability.torture import ROOT, Site
 from tests.nodes.clusters import until
 from tests.scale import full_only
 

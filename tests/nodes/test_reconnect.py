@@ -26,8 +26,8 @@ from crescando.errors import (
 )
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.spec import ClusterSpec
-from tests.durability.sample import stage
-from tests.durability.torture import ROOT, Site
+from tests.composition.durability.sample import stage
+from tests.composition.durability.torture import ROOT, Site
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.scale import full_only
 

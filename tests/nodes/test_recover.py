@@ -9,10 +9,10 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
+from crescando.composition.durability.catalog import table_of
+from crescando.composition.durability.format import State
+from crescando.composition.durability.salvage import Salvage, dump
 from crescando.compute.statement.shape import Column, Kind, Operation, Shape
-from crescando.durability.catalog import table_of
-from crescando.durability.format import State
-from crescando.durability.salvage import Salvage, dump
 from crescando.engine.scan import ScanEngine
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
@@ -22,7 +22,7 @@ from crescando.nodes.recovery.participant import StorageHolding
 from crescando.roles.protocol.discovery import Phase
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
-from tests.durability.torture import Site
+from tests.composition.durability.torture import Site
 from tests.nodes.clusters import listens, until
 from tests.scale import full_only
 

@@ -10,8 +10,8 @@ import pytest
 import crescando
 from crescando.certificates import Authority
 from crescando.common.children import python_command
-from crescando.durability.disk import MemoryDisk
-from crescando.durability.roster_file import ROSTER, RosterFile
+from crescando.composition.durability.disk import MemoryDisk
+from crescando.composition.durability.roster_file import ROSTER, RosterFile
 from crescando.errors import RefusedError, SpecError
 from crescando.nodes.server.lifecycle import EXIT_FAILED, EXIT_REFUSED
 from tests.nodes.clusters import PATIENCE_S, free_ports, until

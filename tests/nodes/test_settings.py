@@ -258,7 +258,7 @@ ELSEWHERE = {
     "plugins/postgres/tests/test_postgres_follow_start.py": ("CRESCANDO_SOURCE_PASSWORD",),
     "tests/cli/test_shell.py": ("CRESCANDO_HISTORY",),
     "tests/composition/test_components.py": ("consensus", "cluster.consensus", "cluster.engine"),
-    "tests/durability/test_volumes.py": ("cluster.without",),
+    "tests/composition/durability/test_volumes.py": ("cluster.without",),
     "tests/engine/test_warming.py": ("CRESCANDO_KERNELS", "CRESCANDO_KERNEL_CACHE", "XDG_CACHE_HOME"),
     "tests/nodes/test_operations.py": ("cluster.restart",),
     "tests/query/execute/analytic/test_memory_limit.py": ("CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"),

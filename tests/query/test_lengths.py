@@ -13,7 +13,7 @@ from crescando.client.transactions.atomic.write import AtomicWrite
 from crescando.errors import ConstraintError, SpecError, ValueTooLongError
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.spec import ClusterSpec
-from tests.durability import lengths
+from tests.composition.durability import lengths
 
 STORES = Path(__file__).parents[1] / "durability" / "stores"
 ROWS = [(1, "a", "abcd"), (2, "abc", "ab  "), (3, None, None)]

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Literal
 
 from crescando.composition.components import Components
+from crescando.composition.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.compute.warming import VARIABLE, compiling, is_bundled
 from crescando.compute.warming import folder as kernel_cache
 from crescando.compute.warming.trust import why_unsafe_cache
-from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.levels import VERSION
 from crescando.nodes.clusterfile import IN_MEMORY, ClusterFile, NodeEntry

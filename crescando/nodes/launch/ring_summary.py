@@ -9,12 +9,12 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 
+from crescando.composition.durability.catalog import state_of
+from crescando.composition.durability.directory import read_marker
+from crescando.composition.durability.format import State
+from crescando.composition.durability.local_disk import LocalSource
+from crescando.composition.durability.recovery import Recovery
 from crescando.composition.restart_ring import replication_after
-from crescando.durability.catalog import state_of
-from crescando.durability.directory import read_marker
-from crescando.durability.format import State
-from crescando.durability.local_disk import LocalSource
-from crescando.durability.recovery import Recovery
 from crescando.errors import DiskError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.routing.rubberband.config import Rubberband

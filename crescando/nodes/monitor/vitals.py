@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from time import process_time
 
+from crescando.composition.durability.directory import DataDirectory
+from crescando.composition.durability.node_disk import NodeDisk
 from crescando.compute.warming import is_loading
-from crescando.durability.directory import DataDirectory
-from crescando.durability.node_disk import NodeDisk
 from crescando.process import ProcessCore, Usage
 from crescando.roles.protocol.discovery import Vitals
 from crescando.roles.storage.core import Storage

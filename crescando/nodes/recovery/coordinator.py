@@ -16,8 +16,8 @@ import msgspec
 
 from crescando.common.scopes import merged, subtract
 from crescando.composition.assembly import Assembly
-from crescando.durability.catalog import state_of
-from crescando.durability.findings import parts_of, replica_of
+from crescando.composition.durability.catalog import state_of
+from crescando.composition.durability.findings import parts_of, replica_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.levels import node_refusal
 from crescando.nodes.clusterfile import ClusterFile

@@ -7,7 +7,7 @@ The nodes poll each other through three barriers:
 3. `COMMITTED`: every ``store.json`` names the new generation, so writes may begin.
 
 If a node restarts in between, its random token changes and all start over. A *generation* is the set of files
-written since one start of the cluster; see `durability.directory`.
+written since one start of the cluster; see `composition.durability.directory`.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.common.logs import get_logger
-from crescando.durability.directory import DataDirectory
-from crescando.durability.disk import ReadableDisk
-from crescando.durability.findings import findings_of
-from crescando.durability.format import State
-from crescando.durability.recovery import Recovery
-from crescando.durability.roster_file import RosterFile
+from crescando.composition.durability.directory import DataDirectory
+from crescando.composition.durability.disk import ReadableDisk
+from crescando.composition.durability.findings import findings_of
+from crescando.composition.durability.format import State
+from crescando.composition.durability.recovery import Recovery
+from crescando.composition.durability.roster_file import RosterFile
 from crescando.engine.base import Engine
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.recovery.census import Census

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from crescando.composition.assembly import InitialProcesses
 from crescando.composition.components import Components
+from crescando.composition.durability.format import State
+from crescando.composition.durability.journal import DiskJournal
 from crescando.composition.durable import resume_assembly
-from crescando.durability.format import State
-from crescando.durability.journal import DiskJournal
 from crescando.engine.base import Engine, FormerRows
 from crescando.errors import SpecError
 from crescando.levels import LEVEL

@@ -18,10 +18,10 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from crescando.common.logs import get_logger
-from crescando.durability.catalog import directory_of, state_of
-from crescando.durability.disk import MemoryDisk, ReadableDisk
-from crescando.durability.format import State
-from crescando.durability.salvage import Salvage, dump
+from crescando.composition.durability.catalog import directory_of, state_of
+from crescando.composition.durability.disk import MemoryDisk, ReadableDisk
+from crescando.composition.durability.format import State
+from crescando.composition.durability.salvage import Salvage, dump
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
 from crescando.levels import FIRST_LEVEL, level_of, release_of

@@ -6,7 +6,7 @@ import asyncio
 import math
 from contextlib import suppress
 
-from crescando.durability.disk import Disk
+from crescando.composition.durability.disk import Disk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.roles.protocol.discovery import DiscoveryReply, FileContent, ReadFile, node_of

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from crescando.common.logs import get_logger
-from crescando.durability.directory import DataDirectory
-from crescando.durability.disk import UnwritableError
-from crescando.durability.former_files import FormerFiles
-from crescando.durability.node_disk import NodeDisk
+from crescando.composition.durability.directory import DataDirectory
+from crescando.composition.durability.disk import UnwritableError
+from crescando.composition.durability.former_files import FormerFiles
+from crescando.composition.durability.node_disk import NodeDisk
 from crescando.levels import level_of
 from crescando.nodes.recovery.genesis import Genesis, ProcessStart
 from crescando.roles.protocol.discovery import Startup

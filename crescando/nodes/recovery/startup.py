@@ -14,11 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.common.logs import get_logger
+from crescando.composition.durability.directory import DataDirectory
+from crescando.composition.durability.disk import UnwritableError
+from crescando.composition.durability.format import MARKER
+from crescando.composition.durability.former_files import FormerFiles, read_former_files
 from crescando.composition.memory_budget import default_bytes
-from crescando.durability.directory import DataDirectory
-from crescando.durability.disk import UnwritableError
-from crescando.durability.format import MARKER
-from crescando.durability.former_files import FormerFiles, read_former_files
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, SpecError
 from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, level_of_format, release_of

@@ -28,6 +28,12 @@ from msgspec.structs import replace
 from crescando.common.cgroups import usable_cores
 from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.composition.durability.directory import DataDirectory, locked
+from crescando.composition.durability.journal import DiskJournal
+from crescando.composition.durability.log_ends_file import LogEndsFile
+from crescando.composition.durability.node_disk import NodeDisk
+from crescando.composition.durability.roster_file import ROSTER, RosterFile
+from crescando.composition.durability.set_aside import set_aside_paths
 from crescando.composition.hosting import Processes
 from crescando.composition.runtime.loop import LoopThread, new_event_loop
 from crescando.composition.runtime.metering import Meter
@@ -35,12 +41,6 @@ from crescando.composition.runtime.pump import Pump
 from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.compute.warming import hasten, warm_kernels
 from crescando.compute.warming.sources import FOR_LOADS
-from crescando.durability.directory import DataDirectory, locked
-from crescando.durability.journal import DiskJournal
-from crescando.durability.log_ends_file import LogEndsFile
-from crescando.durability.node_disk import NodeDisk
-from crescando.durability.roster_file import ROSTER, RosterFile
-from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.engine.parallel import SERIAL
 from crescando.errors import (

@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.composition.durability.catalog import directory_of, state_of
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.plugin import refusal
-from crescando.durability.catalog import directory_of, state_of
 from crescando.levels import level_of, node_refusal
 from crescando.nodes.neighbours import Neighbours
 from crescando.nodes.recovery.genesis import Genesis

@@ -24,7 +24,7 @@ Unsent = tuple[int, Request | None]
 """The token of work that has had no effect, and its request if it is a data operation."""
 
 FindLogged = Callable[[ProcessId, int, int], Sequence[Written | int] | None]
-"""See `durability.receipts.Outcomes.of`."""
+"""See `composition.durability.receipts.Outcomes.of`."""
 
 
 class SingleRunClient(Client):

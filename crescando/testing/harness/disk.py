@@ -9,7 +9,7 @@ from crescando.errors import DiskError
 
 
 class SimulatedDisk:
-    """Implements `durability.disk.Disk` in memory.
+    """Implements `composition.durability.disk.Disk` in memory.
 
     `interrupt` is called wherever power could fail; it may inspect the disk or raise `DiskError`.
     """

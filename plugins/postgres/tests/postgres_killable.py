@@ -10,8 +10,8 @@ from crescando_postgres import __main__ as command
 from crescando_postgres import service
 from crescando_postgres.follow.connection import pgoutput, stream
 
-from crescando.durability import catalog, recovery
-from crescando.durability.journal import DiskJournal
+from crescando.composition.durability import catalog, recovery
+from crescando.composition.durability.journal import DiskJournal
 from crescando.mirror import Mirror
 from tests.nodes.clusters import PATIENCE_S
 

@@ -12,7 +12,7 @@ from itertools import pairwise
 import pytest
 from postgres_killable import serving
 
-from tests.durability.torture import Site
+from tests.composition.durability.torture import Site
 from tests.nodes.clusters import PATIENCE_S, until
 from tests.scale import quick_cases, scaled
 

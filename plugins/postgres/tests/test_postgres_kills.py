@@ -13,7 +13,7 @@ import pytest
 from postgres_killable import serving
 
 from crescando.testing.checks import migrations
-from tests.durability.torture import Site
+from tests.composition.durability.torture import Site
 from tests.nodes.clusters import until
 from tests.scale import full_only, scaled
 

@@ -26,7 +26,7 @@ from crescando.sql.bound import parsed_from
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.printer import printed
-from tests.durability.sample import write_crashed
+from tests.composition.durability.sample import write_crashed
 from tests.scale import scaled
 
 NEW_YORK = "America/New_York"

@@ -10,7 +10,7 @@ from crescando import DataType
 from crescando.catalog.datatypes.registry import reference_table
 from crescando.errors import ReadFailedError, StatementError
 from crescando.spec import ClusterSpec
-from tests.durability.sample import write_crashed
+from tests.composition.durability.sample import write_crashed
 
 A, B = "08:00:2b:01:02:0a", "08:00:2b:01:02:0b"
 ROWS = [(time(8), A), (time(9, 30), B), (time(10), None), (time(23, 59, 59, 999_999), A)]

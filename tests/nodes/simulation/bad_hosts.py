@@ -11,7 +11,7 @@ import sys
 import tomllib
 from unittest.mock import patch
 
-from crescando.durability.disk import unwritable
+from crescando.composition.durability.disk import unwritable
 from crescando.nodes.launch.host_folders import founding_source
 from crescando.nodes.recovery import polling, startup
 from crescando.roles.membership import submit_config

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 from unittest.mock import patch
 
+from crescando.composition.durability.directory import DataDirectory
 from crescando.composition.hosting import HostedProcess, Processes
 from crescando.composition.runtime.pump import Pump
-from crescando.durability.directory import DataDirectory
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.monitor.vitals import Gauges
 from crescando.nodes.recovery import from_disk, startup

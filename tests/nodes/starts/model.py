@@ -7,8 +7,8 @@ what those disks contain. An event ends, with any expulsion, repair or recovery,
 from functools import cache, lru_cache
 from typing import NamedTuple
 
-from crescando.durability.findings import parts_of, replica_of
-from crescando.durability.format import State
+from crescando.composition.durability.findings import parts_of, replica_of
+from crescando.composition.durability.format import State
 from crescando.nodes.recovery.census import Census
 from crescando.nodes.recovery.verdict import Action, decide
 from crescando.roles.protocol.discovery import Layout, Startup

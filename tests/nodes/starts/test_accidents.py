@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from crescando.durability.disk import MemoryDisk
-from crescando.durability.log_ends_file import LOG_ENDS, LogEndsFile
+from crescando.composition.durability.disk import MemoryDisk
+from crescando.composition.durability.log_ends_file import LOG_ENDS, LogEndsFile
 from crescando.nodes.monitor.causes import Causes
 from crescando.nodes.monitor.problems import Diagnosis
 from crescando.nodes.recovery import polling, startup

@@ -12,8 +12,8 @@ import crescando
 from crescando import errors
 from crescando.backend import sequences as reserves
 from crescando.catalog.sequences import sequences_of
-from crescando.durability import catalog
-from crescando.durability.format import State
+from crescando.composition.durability import catalog
+from crescando.composition.durability.format import State
 from tests.query.ddl.test_defaults import stranger
 
 TABLES = """CREATE SEQUENCE s START 10;

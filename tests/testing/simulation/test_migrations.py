@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from crescando.durability.journal import DiskJournal
+from crescando.composition.durability.journal import DiskJournal
 from crescando.routing.catalog import Catalog
 from crescando.testing.runs import WORLDS
 from tests.scale import full_only, scaled

@@ -15,10 +15,10 @@ from functools import partial
 from itertools import product
 from typing import Any
 
+from crescando.composition.durability.directory import DataDirectory
 from crescando.composition.durable import LocalStore
 from crescando.compute.statement.load_steps import LoadStep
 from crescando.compute.statement.operations import Entry, singles
-from crescando.durability.directory import DataDirectory
 from crescando.engine.base import Engine, Results
 from crescando.errors import DiskError
 from crescando.roles.protocol.requests import WriteOutcome

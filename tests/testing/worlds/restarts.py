@@ -14,11 +14,11 @@ from dataclasses import replace
 from functools import partial
 
 from crescando.common.scopes import subtract
+from crescando.composition.durability.directory import DataDirectory, read_marker
+from crescando.composition.durability.manifest import MANIFEST
+from crescando.composition.durability.recovery import MissingReplicaError, Recovery, generation_path
+from crescando.composition.durability.stored_replica import StoredReplica
 from crescando.composition.durable import resume_assembly
-from crescando.durability.directory import DataDirectory, read_marker
-from crescando.durability.manifest import MANIFEST
-from crescando.durability.recovery import MissingReplicaError, Recovery, generation_path
-from crescando.durability.stored_replica import StoredReplica
 from crescando.engine.base import Engine
 from crescando.routing.moves import Contract, Expand, Replicate, Transformation
 from crescando.routing.rubberband.config import Rubberband

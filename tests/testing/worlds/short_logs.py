@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 
-from crescando.durability.recovery import Recovery
+from crescando.composition.durability.recovery import Recovery
 from crescando.engine.kv import KvEngine
 from crescando.errors import DiskError
 from crescando.testing.checks.judge import ReferenceLog
@@ -20,7 +20,7 @@ from crescando.testing.checks.timeline import build_timeline
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_faults
 from crescando.testing.simulation.run import EVENTS_MAX, schedule_load
-from tests.durability.accidents import ACCIDENTS, after_accident, folders_of
+from tests.composition.durability.accidents import ACCIDENTS, after_accident, folders_of
 from tests.testing.worlds.durable import Outage, reference_log
 from tests.testing.worlds.restarts import (
     SPAN_S,

@@ -1,0 +1,35 @@
+"""The manifest, which describes the current checkpoint of a directory and has a checksum of its own."""
+
+from __future__ import annotations
+
+from zlib import crc32
+
+import msgspec
+
+from crescando.composition.durability import format as stored
+from crescando.composition.durability.disk import Disk, ReadableDisk, damaged
+
+MANIFEST = "manifest.json"
+
+
+class _Envelope(msgspec.Struct):
+    crc32: int
+    checkpoint: msgspec.Raw
+
+
+def write_manifest(disk: Disk, folder: str, manifest: stored.Manifest) -> None:
+    """Make a checkpoint the current one."""
+    body = msgspec.json.encode(manifest)
+    disk.write(f"{folder}/{MANIFEST}", msgspec.json.encode(_Envelope(crc32(body), msgspec.Raw(body))))
+
+
+def read_manifest(source: ReadableDisk, folder: str) -> stored.Manifest:
+    """Return the current checkpoint's manifest; raises `DiskError` if it is damaged."""
+    path = f"{folder}/{MANIFEST}"
+    try:
+        envelope = msgspec.json.decode(source.read(path), type=_Envelope)
+        if crc32(bytes(envelope.checkpoint)) != envelope.crc32:
+            raise damaged(source, path, "the manifest does not match its checksum")
+        return msgspec.json.decode(envelope.checkpoint, type=stored.Manifest)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise damaged(source, path, f"the manifest is corrupt: {error}") from error
