@@ -15,12 +15,12 @@ from crescando.administration.moves import Move, MoveTracker
 from crescando.administration.queries import AdminQueries
 from crescando.administration.requests import REPLICATION_MAX, Action, ChangeRequest
 from crescando.administration.worker import Worker
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, outage_limit_s
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Mutex
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.comparison import Difference

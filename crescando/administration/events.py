@@ -13,11 +13,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, Mutex
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.roles.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 from crescando.administration.events import EventLog
 from crescando.administration.queries import AdminQueries, SizeEstimate
 from crescando.administration.requests import ChangeRequest
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.common.clock import time
 from crescando.common.threads import Future
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.control import DropChange, MessageId
 from crescando.routing.events import Dropped, Ended

@@ -12,9 +12,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crescando.administration.requests import ChangeRequest
-from crescando.backend.loop_backend import LoopBackend
 from crescando.common.clock import time
 from crescando.common.threads import Future
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.naming import ProcessName, identify
 from crescando.errors import CrescandoError, DeadlineError, refusal_error
 from crescando.roles.protocol.messages import SIZE_RANGES_MAX, Retire, RetireRefused, SizeReply, SizeRequest

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from crescando.backend.loop_backend import LoopBackend
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import rows_answer
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import REFERENCE_RANGE, KeyRange, ProcessId

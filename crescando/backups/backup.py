@@ -22,7 +22,6 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.backend.loop_backend import LoopBackend
 from crescando.backups.parquet import BackupWriter, portable_column
 from crescando.backups.routing_state import RoutingRestore, with_routing
 from crescando.catalog.constraints import Constraint, ForeignKey
@@ -37,6 +36,7 @@ from crescando.client.futures.procedures import procedure
 from crescando.common.clock import time
 from crescando.common.paths import local_path
 from crescando.common.threads import Future
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.durability.catalog import schemas_of, settled, table_of
 from crescando.composition.durability.directory import MARKER, locked, read_marker
 from crescando.composition.durability.format import Counter, Manifest, Marker, State

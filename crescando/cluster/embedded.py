@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
@@ -30,6 +29,7 @@ from crescando.common.logs import get_logger
 from crescando.common.paths import is_url
 from crescando.common.signals import refuse_reentry
 from crescando.composition.assembly import Assembly
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.components import Components
 from crescando.composition.durability.directory import checked_root, locked
 from crescando.composition.durability.local_disk import LocalSource

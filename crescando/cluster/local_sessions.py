@@ -8,10 +8,10 @@ from __future__ import annotations
 import itertools
 from functools import partial
 
-from crescando.backend.loop_backend import LoopBackend
-from crescando.backend.sequences import Reserves
 from crescando.cluster.router_group import RouterGroup
 from crescando.composition.assembly import Assembly
+from crescando.composition.backend.loop_backend import LoopBackend
+from crescando.composition.backend.sequences import Reserves
 from crescando.composition.hosting import Processes
 from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import ReadRounds

@@ -18,9 +18,6 @@ from typing import Any, TypeVar
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ProcessStatus
-from crescando.backend.loop_backend import LoopBackend
-from crescando.backend.reconnecting import ReconnectingBackend
-from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
@@ -31,6 +28,9 @@ from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_direc
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.signals import refuse_reentry
+from crescando.composition.backend.loop_backend import LoopBackend
+from crescando.composition.backend.reconnecting import ReconnectingBackend
+from crescando.composition.backend.sequences import Reserves
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.naming import ProcessName, identify
 from crescando.composition.runtime.loop import LoopThread, new_event_loop

@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from crescando.backend.pausing import PausingBackend
 from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.cluster.handover import POLL_S, Phase, Stage, State
 from crescando.cluster.local_sessions import LocalSessions
@@ -26,6 +25,7 @@ from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.composition.backend.pausing import PausingBackend
 from crescando.composition.durability.receipts import Outcomes
 from crescando.composition.runtime.loop import require_native_threads
 from crescando.errors import (

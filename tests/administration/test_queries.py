@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import Any, cast
 
 from crescando.administration.queries import AdminQueries
-from crescando.backend.loop_backend import LoopBackend
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.roles.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId

@@ -179,7 +179,7 @@ def test_the_writers_of_a_first_load_must_agree(store):
 
 @pytest.mark.parametrize("replication", [1, 2])
 def test_a_failed_process_does_not_prevent_the_check(monkeypatch, replication):
-    monkeypatch.setattr("crescando.backend.samples.CONNECT_S", 0.1)
+    monkeypatch.setattr("crescando.composition.backend.samples.CONNECT_S", 0.1)
     with crescando.open(storages=3, replication=replication, timeout_s=120) as store:
         table = created(store, int)
         store.cluster.kill("s2")

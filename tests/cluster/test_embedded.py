@@ -201,7 +201,7 @@ def test_what_tasks_submit_in_one_turn_makes_one_batch(
 
     monkeypatch.setattr(Client, "request_batch", counted)
     # Only the end of the turn may flush the batch, however long the turn takes.
-    monkeypatch.setattr("crescando.backend.queue.DEFER_MAX_S", 3600.0)
+    monkeypatch.setattr("crescando.composition.backend.queue.DEFER_MAX_S", 3600.0)
     read = store.table("counters").prepare_select(["v"], "k = ?")
 
     async def reader(k: int) -> None:
@@ -230,7 +230,7 @@ def test_in_an_event_loop_too_everything_comes_behind_what_was_submitted_before(
 
 
 def test_a_read_is_cancelled_though_its_turn_has_not_ended(store: crescando.Store, monkeypatch) -> None:
-    monkeypatch.setattr("crescando.backend.queue.DEFER_MAX_S", 60.0)
+    monkeypatch.setattr("crescando.composition.backend.queue.DEFER_MAX_S", 60.0)
     read = store.table("counters").prepare_select(["v"], "k = ?")
 
     async def main() -> None:

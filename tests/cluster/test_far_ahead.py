@@ -12,8 +12,8 @@ import pytest
 
 import crescando
 from crescando import Store
-from crescando.backend.queue import BACKLOG_MAX
 from crescando.common.slices import SLICE_SIZE
+from crescando.composition.backend.queue import BACKLOG_MAX
 from tests.cluster.test_failures import wait_for
 
 MANY = BACKLOG_MAX + 3 * SLICE_SIZE

@@ -92,7 +92,7 @@ def test_calls_wait_for_a_successor_that_reads_many_rows(path, monkeypatch):
         assert successor.stdout.readline() == "opening\n"
         with monkeypatch.context() as patch, ThreadPoolExecutor(1) as thread:
             patch.setattr("crescando.client.futures.waiting.OUTAGE_S", 4.0)
-            patch.setattr("crescando.backend.reconnecting.HOLD_S_MIN", 0.0)
+            patch.setattr("crescando.composition.backend.reconnecting.HOLD_S_MIN", 0.0)
             patch.setattr("crescando.cluster.shared.JOIN_S", 0.0)
             joining = thread.submit(never_holding, path)
             assert store.sql(INCREMENT).affected == 1

@@ -7,10 +7,10 @@ import sys
 import pytest
 
 import crescando
-from crescando.backend import snapshots
 from crescando.certificates import Authority
 from crescando.client.bulk import load as loads
 from crescando.client.bulk.snapshot import Snapshot
+from crescando.composition.backend import snapshots
 from crescando.errors import SnapshotExpiredError
 from crescando.roles.storage.bulk.pins import PinManager
 from tests.cluster.test_pins import n_pins

@@ -333,7 +333,7 @@ def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
     program = """
         import asyncio, multiprocessing, sys, threading, time
         import crescando
-        from crescando.backend.loop_backend import LoopBackend
+        from crescando.composition.backend.loop_backend import LoopBackend
 
         def slow(backend, submitted, take=LoopBackend._on_dequeued):
             time.sleep(0.3 if is_ending.is_set() else 0)
@@ -383,7 +383,7 @@ def test_a_slow_write_reaches_the_disk_of_a_store_that_is_never_closed(tmp_path)
     program = """
         import sys, time
         import crescando
-        from crescando.backend.loop_backend import LoopBackend
+        from crescando.composition.backend.loop_backend import LoopBackend
 
         table = crescando.open(sys.argv[1]).create_table("t", like={"id": [1]}, primary_key="id")
         request = LoopBackend._request

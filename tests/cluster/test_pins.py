@@ -13,9 +13,9 @@ import pytest
 
 import crescando
 from crescando import PinnedPart, PinTicket, agg, col
-from crescando.backend import snapshots
 from crescando.certificates import Authority
 from crescando.cli import elastic
+from crescando.composition.backend import snapshots
 from crescando.errors import (
     DeadlineError,
     ReadFailedError,

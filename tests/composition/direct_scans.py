@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from crescando.backend.driver import ClientDriver
 from crescando.composition import readers
+from crescando.composition.backend.driver import ClientDriver
 from tests.engine.compiled import using
 
 WAIT_S = 20

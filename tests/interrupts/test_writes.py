@@ -11,8 +11,8 @@ from random import Random
 import pytest
 
 import crescando
-from crescando.backend.driver import ClientDriver
 from crescando.client.futures import procedures
+from crescando.composition.backend.driver import ClientDriver
 from crescando.files.load import _Loader
 from tests.interrupts.points import interrupt_at, points_of
 from tests.interrupts.signals import interrupt_at_random

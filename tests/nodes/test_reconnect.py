@@ -13,8 +13,8 @@ import time
 import pytest
 
 import crescando
-from crescando.backend import reconnecting
 from crescando.certificates import Authority
+from crescando.composition.backend import reconnecting
 from crescando.errors import (
     LoadGoneError,
     NoQuorumError,

@@ -30,7 +30,7 @@ import duckdb
 import msgspec
 
 import crescando
-from crescando.backend.driver import ClientDriver
+from crescando.composition.backend.driver import ClientDriver
 from crescando.query.execute.interpreter.operators import Interpreter
 from tests.sql import generator, joins, sqllogic
 from tests.sql.sqllogic_format import Query, read_file

@@ -1,7 +1,7 @@
 """Create and read pinned snapshots, which any session or process can use.
 
 A pin is ordered in the log after its session's earlier operations, and the backend collects which ranges
-each storage process holds (`backend.snapshots`). `part_reader` reads the parts.
+each storage process holds (`composition.backend.snapshots`). `part_reader` reads the parts.
 """
 
 from __future__ import annotations

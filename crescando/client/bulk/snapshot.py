@@ -1,7 +1,7 @@
 """Ordinary reads of a pin: the snapshots of transactions, and the queries of a `Pinned`.
 
 Nothing here blocks or reads a clock. The client core routes the reads (`roles.client.reads.pinned`), and the
-backend keeps the pin until it is released (`backend.snapshots`).
+backend keeps the pin until it is released (`composition.backend.snapshots`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The interface between the client API and a running cluster; `crescando.backend` implements it."""
+"""The interface between the client API and a running cluster; `crescando.composition.backend` implements it."""
 
 from __future__ import annotations
 

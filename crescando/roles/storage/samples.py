@@ -1,4 +1,4 @@
-"""A storage process's part in the check of a client's partitioner (`backend.partitioners`)."""
+"""A storage process's part in the check of a client's partitioner (`composition.backend.partitioners`)."""
 
 from __future__ import annotations
 

@@ -12,12 +12,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
+from crescando.composition.backend.reconnecting import ReconnectingBackend
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
 from crescando.composition.runtime.pump import Pump

@@ -10,7 +10,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import connect, outcome
 from test_postgres_two_servers import servers  # noqa: F401
 
-from crescando.backend.config import ConfigRequests
+from crescando.composition.backend.config import ConfigRequests
 from crescando.routing import named_locks
 from tests.scale import quick_cover, scaled
 

@@ -2,8 +2,8 @@
 
 import psycopg
 
-from crescando.backend.catalog import CatalogRequests
-from crescando.backend.config import ConfigRequests
+from crescando.composition.backend.catalog import CatalogRequests
+from crescando.composition.backend.config import ConfigRequests
 from crescando.errors import NoQuorumError
 
 STATEMENTS = [

@@ -129,7 +129,7 @@ POINTS = {
     "backup": ["crescando.backups.parquet", "BackupWriter", "add", "backup", "copy"],
     "load": ["crescando", "Load", "commit", "load", "in.csv", "--table=busy"],
     "ddl": [
-        "crescando.backend.loop_backend",
+        "crescando.composition.backend.loop_backend",
         "LoopBackend",
         "begin_load",
         "sql",

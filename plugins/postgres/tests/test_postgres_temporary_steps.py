@@ -8,9 +8,9 @@ from crescando_postgres import ServerThread
 from test_postgres_dialect import ours, referee  # noqa: F401
 
 import crescando
-from crescando.backend.config import ConfigRequests
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.sender import Sender
+from crescando.composition.backend.config import ConfigRequests
 from tests.engine.scan.programs.harness import spy
 from tests.scale import quick_cases, scaled
 

@@ -15,9 +15,9 @@ import pyarrow.parquet as pq
 import pytest
 
 import crescando
-from crescando.backend.loop_backend import LoopBackend
 from crescando.backups import backup as backups
 from crescando.cli.main import main
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits

@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 
 import crescando
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.cluster.remote import RemoteCluster
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, CrescandoError
 from crescando.roles.protocol.requests import Isolation, ReadOutcome, WriteOutcome

@@ -8,11 +8,11 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.backend import sequences
-from crescando.backend.sequences import Reserves
 from crescando.catalog.constraints import Identity
 from crescando.client.execution import defaults
 from crescando.client.futures.waiting import wait
+from crescando.composition.backend import sequences
+from crescando.composition.backend.sequences import Reserves
 from crescando.compute.expressions.python_values import python_values
 from crescando.schema import ColumnDef, DataType
 from tests.scale import full_only, scaled

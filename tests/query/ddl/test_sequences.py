@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 import crescando
 from crescando import errors
-from crescando.backend import sequences as reserves
 from crescando.catalog.sequences import sequences_of
+from crescando.composition.backend import sequences as reserves
 from crescando.composition.durability import catalog
 from crescando.composition.durability.format import State
 from tests.query.ddl.test_defaults import stranger

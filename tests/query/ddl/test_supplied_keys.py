@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.backend import sequences
+from crescando.composition.backend import sequences
 from tests.query.ddl.test_defaults import stranger
 from tests.scale import quick_cover, scaled
 

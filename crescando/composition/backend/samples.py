@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 
-from crescando.backend.config import POLL_INTERVAL_S
-from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import outage_limit_s
 from crescando.common.scopes import covers
 from crescando.common.threads import Future
+from crescando.composition.backend.config import POLL_INTERVAL_S
+from crescando.composition.backend.out_of_band import OutOfBandRequests
 from crescando.errors import DeadlineError, NoQuorumError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.samples import SampleReply, SampleRequest

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from crescando.backend.driver import PendingOperations
 from crescando.client.futures.pending import Pending
+from crescando.composition.backend.driver import PendingOperations
 from crescando.errors import OperationError
 from crescando.roles.client.tracking.records import ExecutedBatch
 from crescando.roles.protocol.requests import MultiPartRead

@@ -20,7 +20,6 @@ from operator import attrgetter
 from threading import Lock
 from typing import Any, cast
 
-from crescando.backend.queue import SubmissionQueue
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.placement_advice import PlacementWatch
@@ -32,6 +31,7 @@ from crescando.client.locks.table import LockTable
 from crescando.common.clock import perf_counter
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, cannot_wait
+from crescando.composition.backend.queue import SubmissionQueue
 from crescando.composition.runtime.loop import LoopThread
 from crescando.composition.runtime.pump import Pump
 from crescando.compute.guard import unguarded
@@ -168,7 +168,7 @@ class ClientDriver:
         self._futures: set[Future[Any]] = set()
         """The unresolved futures of control requests."""
         self._gate: Callable[[TokenBatch], None] | None = None
-        """Receives the dequeued operations in place of `_request`; see `backend.partitioners`."""
+        """Receives the dequeued operations in place of `_request`; see `composition.backend.partitioners`."""
         self._stalled: StalledWork | None = None
         """Set while the gate holds work back."""
         self._last_token = self._last_dequeued = 0

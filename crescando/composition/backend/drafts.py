@@ -8,11 +8,11 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from crescando.backend.catalog import CatalogRequests
-from crescando.backend.driver import resolving
 from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
+from crescando.composition.backend.catalog import CatalogRequests
+from crescando.composition.backend.driver import resolving
 from crescando.composition.runtime.loop import LoopThread
 from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
-from crescando.backend.driver import Callback, ClientDriver, resolving
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.common.threads import Future
+from crescando.composition.backend.driver import Callback, ClientDriver, resolving
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Follow, SetLock, encode_message

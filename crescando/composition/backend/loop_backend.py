@@ -6,14 +6,14 @@ import threading
 from contextlib import suppress
 from functools import partial
 
-from crescando.backend.drafts import DraftRequests
-from crescando.backend.loads import LoadRequests
-from crescando.backend.partitioners import PartitionerChecks
-from crescando.backend.sequences import SequenceRequests
-from crescando.backend.snapshots import SnapshotRequests
 from crescando.client.futures.promise import resolve
 from crescando.common.clock import time
 from crescando.common.threads import Future
+from crescando.composition.backend.drafts import DraftRequests
+from crescando.composition.backend.loads import LoadRequests
+from crescando.composition.backend.partitioners import PartitionerChecks
+from crescando.composition.backend.sequences import SequenceRequests
+from crescando.composition.backend.snapshots import SnapshotRequests
 from crescando.errors import ClosedError
 from crescando.routing.control import Leave
 

@@ -22,12 +22,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
-from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.constraints import Identity
 from crescando.catalog.sequences import Sequence, bounds_of
 from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.common.threads import Future, new_mutex
+from crescando.composition.backend.catalog import CatalogRequests
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.roles.client.core import Client

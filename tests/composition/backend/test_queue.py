@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from crescando.backend.queue import BURST, DEFER_MAX_S, SubmissionQueue
+from crescando.composition.backend.queue import BURST, DEFER_MAX_S, SubmissionQueue
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import TokenBatch
 

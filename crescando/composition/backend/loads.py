@@ -11,11 +11,11 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from crescando.backend.catalog import CatalogRequests
 from crescando.catalog.jobs import JobWrite, difference
 from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
+from crescando.composition.backend.catalog import CatalogRequests
 from crescando.errors import LOAD_GONE, JobConflictError, LoadGoneError, RefusedError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.requests import LoadBegin

@@ -17,9 +17,9 @@ from math import inf
 from typing import NamedTuple
 from weakref import ref
 
-from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise, then
 from crescando.common.threads import Future
+from crescando.composition.backend.out_of_band import OutOfBandRequests
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.messages import PinRequest

@@ -15,9 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from crescando.backend.config import POLL_INTERVAL_S, PollCheck
-from crescando.backend.driver import Callback
-from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
@@ -25,6 +22,9 @@ from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.client.locks.table import LOST
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.composition.backend.config import POLL_INTERVAL_S, PollCheck
+from crescando.composition.backend.driver import Callback
+from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.runtime.loop import LoopThread
 from crescando.composition.runtime.pump import Pump
 from crescando.errors import (

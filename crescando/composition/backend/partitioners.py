@@ -22,13 +22,13 @@ from types import MappingProxyType
 
 import numpy as np
 
-from crescando.backend.driver import StalledWork
-from crescando.backend.samples import SampleRequests
 from crescando.catalog.differences import difference
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.composition.backend.driver import StalledWork
+from crescando.composition.backend.samples import SampleRequests
 from crescando.compute.statement.partitioner import CheckedPartitioner, partitioner_of
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.position_samples import LIGHT_ROWS

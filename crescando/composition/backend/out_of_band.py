@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from crescando.backend.catalog import CatalogRequests
-from crescando.backend.driver import resolving
 from crescando.client.futures.promise import resolve, then
 from crescando.common.threads import Future
+from crescando.composition.backend.catalog import CatalogRequests
+from crescando.composition.backend.driver import resolving
 from crescando.compute.statement.shape import encode_parameters
 from crescando.engine.table_profiles import TableProfile
 from crescando.errors import UnknownTableError

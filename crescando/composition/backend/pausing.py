@@ -16,11 +16,11 @@ from threading import Event, get_ident
 from typing import Any, TypeVar
 from weakref import WeakMethod
 
-from crescando.backend.reconnecting import ReconnectingBackend
-from crescando.backend.snapshots import Waiter
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.client.futures.waiting import DefaultTimeout
 from crescando.common.threads import Future
+from crescando.composition.backend.reconnecting import ReconnectingBackend
+from crescando.composition.backend.snapshots import Waiter
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError, DeadlineError, OperationError
 from crescando.roles.client.single_run import FindLogged, SingleRunClient

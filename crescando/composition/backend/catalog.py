@@ -11,8 +11,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from crescando.backend.config import ConfigRequests, PollCheck
-from crescando.backend.lost_objects import LostObjects
 from crescando.catalog.differences import changes
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.catalog.names import Namespace
@@ -20,6 +18,8 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
+from crescando.composition.backend.config import ConfigRequests, PollCheck
+from crescando.composition.backend.lost_objects import LostObjects
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import (
     LOCKED,
