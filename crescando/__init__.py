@@ -77,6 +77,9 @@ if TYPE_CHECKING:
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
+    from crescando.cluster.session.interactive import SerializableTransaction
+    from crescando.cluster.session.pinned_snapshot import Pinned
+    from crescando.cluster.session.store import Session, Store
     from crescando.composition.runtime.interpreter import tune_interpreter
     from crescando.expressions import functions
     from crescando.expressions.binder.arguments import expr
@@ -93,9 +96,6 @@ if TYPE_CHECKING:
         ReferencePartition,
         TableSchema,
     )
-    from crescando.session.interactive import SerializableTransaction
-    from crescando.session.pinned_snapshot import Pinned
-    from crescando.session.store import Session, Store
 
 __version__ = "0.9.0.dev0"
 
@@ -189,9 +189,9 @@ _EXPORTS = {
     "registry": "plugin",
     "composition.runtime.interpreter": "tune_interpreter",
     "schema": "ColumnDef DataType HashPartition RangePartition ReferencePartition TableSchema",
-    "session.interactive": "SerializableTransaction",
-    "session.pinned_snapshot": "Pinned",
-    "session.store": "Session Store",
+    "cluster.session.interactive": "SerializableTransaction",
+    "cluster.session.pinned_snapshot": "Pinned",
+    "cluster.session.store": "Session Store",
     "client.transactions.locks.advisory": "AdvisoryLocks",
 }
 """The public names by module. They load on first use, because every pytest run imports this package."""

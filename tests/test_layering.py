@@ -98,7 +98,7 @@ def test_package_is_named_by_its_folder() -> None:
 
 PLANTED_IMPORTS = [
     ("client/table", "crescando.composition.durability.format"),
-    ("roles/limits", "crescando.session.store"),
+    ("roles/limits", "crescando.cluster.session.store"),
     ("catalog/names", "crescando.schema"),
     ("query/logical/__init__", "crescando.query.cut"),
     ("query/execute/merging", "crescando.query.execute.joins"),

@@ -25,9 +25,9 @@ from crescando.errors import SpecError
 
 if TYPE_CHECKING:
     from crescando.cluster.remote import RemoteCluster
+    from crescando.cluster.session.store import Store
     from crescando.nodes.clusterfile import ClusterFile
     from crescando.nodes.launch.run_directory import RunRecord
-    from crescando.session.store import Store
     from crescando.types import ProcessId
 
 DEFAULT_FILE = Path("cluster.toml")

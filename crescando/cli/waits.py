@@ -12,7 +12,7 @@ from crescando.client.locks.table import LockTable
 from crescando.locking.queues import ADVISORY, NEW_OBJECTS
 
 if TYPE_CHECKING:
-    from crescando.session.store import Session
+    from crescando.cluster.session.store import Session
 
 STATEMENT_LENGTH_MAX = 60
 

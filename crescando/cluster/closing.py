@@ -16,10 +16,10 @@ from weakref import WeakKeyDictionary, WeakSet
 from crescando.client.execution.unread import POLL_S, unraised
 from crescando.client.futures.waiting import block_all
 from crescando.client.futures.workers import join_workers
+from crescando.cluster.session.store import CLOSE_TIMEOUT_S, STALL_S, Store
 from crescando.common.logs import flush_logs, get_logger
 from crescando.common.signals import start_apart
 from crescando.common.threads import in_one_step
-from crescando.session.store import CLOSE_TIMEOUT_S, STALL_S, Store
 
 CLOSE_S = 0.5
 """The timeout of the `close` that follows the pending writes."""

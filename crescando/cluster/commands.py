@@ -13,12 +13,12 @@ from crescando.cluster import embedded
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.remote import connect
 from crescando.cluster.served import served_url
+from crescando.cluster.session.store import Store
 from crescando.cluster.shared import Participant
 from crescando.cluster.sharing_locks import delaying_holders
 from crescando.composition.durability.directory import checked_root
 from crescando.composition.durability.disk import UnwritableError
 from crescando.composition.durability.lock import InUseError
-from crescando.session.store import Store
 from crescando.spec import ClusterSpec
 
 

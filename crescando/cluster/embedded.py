@@ -23,6 +23,7 @@ from crescando.cluster.closing import Claim, close_when_unused, release_if_unuse
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
+from crescando.cluster.session.store import Store, checked_atomic
 from crescando.cluster.standbys import Standbys
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
@@ -47,7 +48,6 @@ from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
-from crescando.session.store import Store, checked_atomic
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport
 from crescando.transport.inprocess import InProcessHub

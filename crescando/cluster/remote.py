@@ -25,6 +25,7 @@ from crescando.cluster.closing import close_at_exit
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.locator import Locator
 from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_directory, served_url
+from crescando.cluster.session.store import Store, checked_atomic
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.signals import refuse_reentry
@@ -67,7 +68,6 @@ from crescando.routing.comparison import Difference
 from crescando.routing.ecast.application import Application
 from crescando.routing.roster import Roster, Standing, newest
 from crescando.routing.store import StoreConfig, decode_config
-from crescando.session.store import Store, checked_atomic
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import SCHEME

@@ -10,6 +10,7 @@ from typing import Any
 
 from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster
+from crescando.cluster.session.store import Session, Store
 from crescando.common.clock import monotonic
 from crescando.common.logs import get_logger
 from crescando.dashboard.server import Dashboard
@@ -20,7 +21,6 @@ from crescando.nodes.monitor.health import Health, client_health
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.monitor.metrics import Family
 from crescando.roles.protocol.discovery import NodeStatus
-from crescando.session.store import Session, Store
 
 __all__ = ["Family", "Figure", "Service", "ServiceMonitor"]
 

@@ -50,7 +50,7 @@ _HOLD_NOTHING = (
     "crescando.query.execute.",
     "crescando.query.executor",
     "crescando.query.postgres.executor",
-    "crescando.session.",
+    "crescando.cluster.session.",
 )
 """The modules that hold no mutex and no table lock while they are in `_WAIT`."""
 

@@ -16,6 +16,7 @@ from crescando.client.data.parameter_sets import statement_sets
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.transactions.mode import DEFAULT_MODE, Mode
+from crescando.cluster.session.store import Session, checked_atomic
 from crescando.common.signals import ends_work, refuse_reentry
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
@@ -25,7 +26,6 @@ from crescando.expressions.binder.template import Params
 from crescando.query.executor import UnbatchableError
 from crescando.query.postgres.executor import command_of
 from crescando.schema import DataType
-from crescando.session.store import Session, checked_atomic
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control

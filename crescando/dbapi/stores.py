@@ -15,10 +15,10 @@ from weakref import WeakValueDictionary
 
 import crescando
 from crescando.client.futures.promise import fork_safe_lock
+from crescando.cluster.session.store import Session
 from crescando.common.paths import is_url
 from crescando.common.threads import Mutex
 from crescando.dbapi.errors import ProgrammingError
-from crescando.session.store import Session
 
 MEMORY = ":memory:"
 

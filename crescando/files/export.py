@@ -34,11 +34,11 @@ from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_strings import concat, is_parsed, json_string, json_values, spell
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
 from crescando.schema import DataType, TableSchema
-from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _BATCH_BYTES = 4 << 20

@@ -35,6 +35,7 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import call_back, procedure
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.common.dates import dt
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
@@ -65,7 +66,6 @@ from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
-from crescando.session.store import Session
 from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import TokenCursor
 from crescando.sql.type_names import read_type

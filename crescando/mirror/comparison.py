@@ -12,6 +12,7 @@ from crescando.catalog.names import MIRROR_ENTRY
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import table_of
 from crescando.client.transactions.buffer.layout import condition, conjunction, layout_of
+from crescando.cluster.session.store import Session
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection
 from crescando.errors import RefusedError
@@ -19,7 +20,6 @@ from crescando.mirror.link import Link
 from crescando.mirror.state import state_of
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
-from crescando.session.store import Session
 from crescando.types import FULL_RING
 
 PART_ROWS = 1 << 21

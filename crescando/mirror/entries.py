@@ -35,6 +35,7 @@ from crescando.catalog.sources import Gap, gap_of, with_gap, with_option
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
+from crescando.cluster.session.store import Session
 from crescando.errors import Refused, RefusedError
 from crescando.mirror.definitions import broken_views, is_expendable, redefinition
 from crescando.mirror.link import Link
@@ -43,7 +44,6 @@ from crescando.mirror.successors import former_sources, reunited
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema, sources_of
-from crescando.session.store import Session
 
 
 class Change(NamedTuple):

@@ -18,11 +18,11 @@ from crescando.client.transactions.commit.certification import position_of
 from crescando.client.transactions.drafts.catalog import NEW
 from crescando.client.transactions.drafts.draft import Draft
 from crescando.client.transactions.sender import Sender
+from crescando.cluster.session.store import Session
 from crescando.common.threads import Future
 from crescando.errors import LOCKED, OUTDATED, ClosedError, ConflictError, RefusedError
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
-from crescando.session.store import Session
 from crescando.types import HIDDEN
 
 T = TypeVar("T")

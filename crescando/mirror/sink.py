@@ -39,6 +39,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.client.transactions.atomic.guarded import fork_write
 from crescando.client.transactions.commit.certification import STEP_BYTES
+from crescando.cluster.session.store import Session
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
 from crescando.expressions.binder.sizes import bytes_of_all
 from crescando.mirror.changes import Changes, DivergedError, RawRow
@@ -51,7 +52,6 @@ from crescando.mirror.state import State, StateRow
 from crescando.mirror.writes import Convert, Writes, size_of
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
-from crescando.session.store import Session
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 _LARGE_BYTES = 1 << 20

@@ -30,13 +30,13 @@ from crescando.catalog.sources import is_copying as is_copying
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.transactions.atomic.guarded import Guard, guarded_write
 from crescando.client.transactions.buffer.layout import Values, layout_of
+from crescando.cluster.session.store import Session
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
 from crescando.mirror.copies import create_copies, discard_copies
 from crescando.mirror.link import Link
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
-from crescando.session.store import Session
 
 _KEY, _TIME_KEY = (0,), (1,)
 _COLUMNS = (

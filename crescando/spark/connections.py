@@ -25,7 +25,7 @@ from crescando.spark.files import is_worker, shipped_certificate
 
 if TYPE_CHECKING:
     from crescando.cluster.remote import RemoteCluster
-    from crescando.session.store import Store
+    from crescando.cluster.session.store import Store
 
 IDLE_S = 20.0
 """Idle time before a connection is closed. Spark kills idle workers after a minute."""

@@ -15,6 +15,7 @@ import msgspec
 from crescando.catalog.names import resolve_name
 from crescando.client.bulk.part_reader import keep_alive
 from crescando.client.bulk.pin import LEASE_S_DEFAULT
+from crescando.cluster.session.pinned_snapshot import Pinned
 from crescando.errors import CrescandoError, SnapshotExpiredError, SpecError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.binder.template import Prepared
@@ -22,7 +23,6 @@ from crescando.expressions.draws import new_seed
 from crescando.expressions.expression import Expr, col
 from crescando.roles.protocol.pins import PinHolding, PinnedRange, PinTicket, ReleasePin
 from crescando.schema import TableSchema
-from crescando.session.pinned_snapshot import Pinned
 from crescando.spark import keeper
 from crescando.spark.connections import ConnectionInfo, connected, open_connection
 from crescando.spark.files import forget, once, recall
@@ -38,7 +38,7 @@ from crescando.types import ProcessId
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-    from crescando.session.store import Store
+    from crescando.cluster.session.store import Store
 
 
 class Frame(NamedTuple):

@@ -19,7 +19,7 @@ from crescando.errors import StatementError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 
 if TYPE_CHECKING:
-    from crescando.session.store import Session
+    from crescando.cluster.session.store import Session
 
 
 def view_of_query(session: Session, query: str) -> TableSchema:

@@ -46,7 +46,7 @@ from crescando.types import NAMELESS
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-    from crescando.session.store import Store
+    from crescando.cluster.session.store import Store
 
 logger = logging.getLogger(__name__)
 

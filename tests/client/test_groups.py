@@ -10,9 +10,9 @@ import pytest
 
 from crescando.client import agg
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import PredicateError, ReadFailedError, TypeMismatchError, UnknownColumnError
 from crescando.expressions.expression import col
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -12,7 +12,7 @@ import pytest
 import crescando
 
 MODULES = (
-    "crescando.session.store",
+    "crescando.cluster.session.store",
     "crescando.client.table",
     "crescando.client.bulk.load",
     "crescando.expressions.expression",

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import PredicateError, RowsRejectedError, UnknownColumnError
 from crescando.expressions.expression import col
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -12,6 +12,7 @@ import crescando
 from crescando import ColumnDef, DataType, RangePartition, TableSchema, col
 from crescando.client import prepared
 from crescando.client.execution import clauses, dispatcher
+from crescando.cluster.session.store import Session
 from crescando.compute.statement.partition import position_function, positions_of
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Row
@@ -19,7 +20,6 @@ from crescando.errors import LostError, StatementError
 from crescando.expressions.values.columns import column_from_list
 from crescando.roles.protocol.requests import SchemaChanged
 from crescando.schema import HashPartition
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 from tests.scale import quick_cover

@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from crescando.cluster.session.store import Session, Store
 from crescando.errors import (
     ClosedError,
     RefusedError,
@@ -19,7 +20,6 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.schema import ColumnDef, DataType, RangePartition, TableSchema
-from crescando.session.store import Session, Store
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

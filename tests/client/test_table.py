@@ -14,6 +14,7 @@ import pytest
 from crescando.client import agg
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import (
     ClosedError,
     PredicateError,
@@ -28,7 +29,6 @@ from crescando.expressions.binder import template
 from crescando.expressions.binder.arguments import expr
 from crescando.expressions.expression import col, lit
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 from tests.scale import full_only

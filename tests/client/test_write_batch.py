@@ -16,8 +16,8 @@ from crescando.client import write_batch as module
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.table import Table
 from crescando.client.write_batch import BATCH_ROWS_MAX
+from crescando.cluster.session.store import Session
 from crescando.compute.statement.shape import STEPS_MAX
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -14,6 +14,7 @@ import crescando
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.futures.waiting import wait
+from crescando.cluster.session.executors import Executors
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv.pinned import KvPin
 from crescando.engine.scan import ScanEngine
@@ -29,7 +30,6 @@ from crescando.errors import (
 from crescando.roles.limits import ClientLimits, StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
-from crescando.session.executors import Executors
 from crescando.spec import ClusterSpec
 
 QUERIES = (

@@ -13,8 +13,8 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.transactions.dispatcher import TransactionDispatcher
+from crescando.cluster.session import store as store_module
 from crescando.engine.scan.engine import ScanEngine
-from crescando.session import store as store_module
 
 ROW = {"id": "secret", "n": 1}
 

@@ -8,9 +8,9 @@ import sqlite3
 import pytest
 
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import PredicateError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.scale import scaled
 

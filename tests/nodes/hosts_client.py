@@ -11,8 +11,8 @@ import time
 
 import crescando
 from crescando.cluster.remote import RemoteCluster
+from crescando.cluster.session.store import Store
 from crescando.errors import CrescandoError
-from crescando.session.store import Store
 from tests.nodes.clusters import PATIENCE_S, until
 
 

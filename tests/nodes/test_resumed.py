@@ -22,11 +22,11 @@ import pytest
 import crescando
 from crescando import col
 from crescando.cluster.remote import RemoteCluster
+from crescando.cluster.session.store import Store
 from crescando.engine.base import Results
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.launch.run_directory import find_running, stop_cluster
 from crescando.roles.protocol.messages import ReadBasic
-from crescando.session.store import Store
 from crescando.transport.link import SocketChannel
 from crescando.types import ProcessId
 from tests.nodes.careless import CARELESS

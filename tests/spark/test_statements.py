@@ -4,8 +4,8 @@ import pytest
 from pyspark.errors import PySparkException
 from pyspark.sql import functions as F  # noqa: N812
 
+from crescando.cluster.session.store import Store
 from crescando.errors import TypeMismatchError
-from crescando.session.store import Store
 from crescando.spark import declare_tables, load, query_source, snapshots, versions
 from crescando.spark.pushdown import planner, scan_rule
 from tests.spark.tables import fresh

@@ -149,7 +149,7 @@ class ViewPlanner:
 
 
 class OpenBlocks(Protocol):
-    """The transactions that BEGIN has opened on a session; see `session.blocks`."""
+    """The transactions that BEGIN has opened on a session; see `cluster.session.blocks`."""
 
     def transaction(self) -> Dispatcher | None:
         """Return that of the calling thread or task, if any."""

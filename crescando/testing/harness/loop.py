@@ -93,7 +93,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 _CLIENT_PACKAGES = (
     "crescando.client.",
     "crescando.query.",
-    "crescando.session.",
+    "crescando.cluster.session.",
     "crescando.client.transactions.",
 )
 

@@ -16,9 +16,9 @@ from typing import Any
 from crescando.client import agg
 from crescando.client.futures.pending import Pending
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import ConflictError, OperationError, RowsRejectedError
 from crescando.expressions.expression import col
-from crescando.session.store import Session
 from crescando.testing.checks.serial import DUPLICATE, READS, UNSEEN, Attempt, ModelStatement, TableView
 from crescando.testing.checks.workload import Row
 from crescando.testing.simulation.sessions import SessionCluster, SimulatedBackend

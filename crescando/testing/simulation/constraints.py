@@ -16,6 +16,7 @@ from importlib import import_module
 from itertools import count
 from typing import Any
 
+from crescando.cluster.session.store import Session
 from crescando.errors import (
     ConstraintError,
     DeadlineError,
@@ -26,7 +27,6 @@ from crescando.errors import (
 )
 from crescando.expressions.expression import col
 from crescando.schema import DataType
-from crescando.session.store import Session
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict

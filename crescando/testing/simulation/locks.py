@@ -18,9 +18,9 @@ from typing import Any
 
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.locks.table import LockTable
+from crescando.cluster.session.store import Session
 from crescando.errors import ConstraintError, DeadlockError, OperationError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.session.store import Session
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict

@@ -12,9 +12,9 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
+from crescando.cluster.session.interactive import SerializableTransaction
+from crescando.cluster.session.store import Session
 from crescando.errors import OperationError, SpecError, StatementError
-from crescando.session.interactive import SerializableTransaction
-from crescando.session.store import Session
 from crescando.testing.checks import migrations
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.harness import blocking

@@ -15,6 +15,7 @@ from typing import Any, cast
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.cluster.session.store import Session
 from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
 from crescando.composition.backend.reconnecting import ReconnectingBackend
@@ -29,7 +30,6 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.single_run import SingleRunClient
 from crescando.roles.protocol.requests import ReadOutcome, Request
 from crescando.routing.store import StoreConfig
-from crescando.session.store import Session
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
 from crescando.testing.checks.serial import Point

@@ -60,9 +60,9 @@ def test_every_module_imports_only_public_names():
 @pytest.mark.parametrize(
     "source",
     [
-        "import crescando.session.store",
+        "import crescando.cluster.session.store",
         "from crescando import client",
-        "from crescando.session.store import Store",
+        "from crescando.cluster.session.store import Store",
         "from crescando.schema import _hidden",
         "def f():\n    return crescando.query",
     ],

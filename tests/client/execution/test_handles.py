@@ -12,6 +12,7 @@ from concurrent.futures import Future
 import pytest
 
 from crescando.client.table import Table
+from crescando.cluster.session.store import Session
 from crescando.errors import (
     DeadlineError,
     LostError,
@@ -24,7 +25,6 @@ from crescando.errors import (
 from crescando.expressions.expression import col
 from crescando.roles.protocol.requests import ReadInterruptedError, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

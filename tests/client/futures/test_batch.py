@@ -11,10 +11,10 @@ import pytest
 
 import crescando
 from crescando.client.futures.pending import Pending
+from crescando.cluster.session.store import Session
 from crescando.common import slices as stretches
 from crescando.errors import ClosedError, LostError, RefusedError
 from crescando.roles.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
-from crescando.session.store import Session
 from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

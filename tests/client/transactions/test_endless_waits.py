@@ -11,8 +11,8 @@ import crescando
 from crescando.client.execution import handles
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions import starvation
+from crescando.cluster.session import leftovers
 from crescando.errors import DeadlockError
-from crescando.session import leftovers
 from tests.nodes.clusters import until
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = 1"

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.cluster.session.store import Session
 from crescando.errors import CrescandoError, LoadGoneError, SpecError
 from crescando.roles.protocol.authorization import UNPRIVILEGED
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
-from crescando.session.store import Session
 
 backups = importlib.import_module("crescando.backups.backup")
 

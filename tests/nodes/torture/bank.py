@@ -17,9 +17,9 @@ from functools import partial
 from itertools import count
 
 from crescando import Answer, Table, col
+from crescando.cluster.session.interactive import SerializableTransaction
+from crescando.cluster.session.store import Session
 from crescando.errors import OperationError
-from crescando.session.interactive import SerializableTransaction
-from crescando.session.store import Session
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.judge import ReferenceLog
 from crescando.testing.checks.workload import SCHEMA, TableModel, Workload

@@ -16,9 +16,9 @@ from typing import Literal
 
 import crescando
 from crescando.cluster.remote import RemoteCluster
+from crescando.cluster.session.store import Session
 from crescando.errors import CrescandoError, LoadConflictError, LoadGoneError, LoadLostError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.session.store import Session
 from crescando.testing.checks.workload import SCHEMA as ACCOUNTS
 from crescando.testing.checks.workload import Row
 

@@ -18,12 +18,12 @@ from pathlib import Path
 import crescando
 from crescando.certificates import Authority
 from crescando.cluster.remote import RemoteCluster
+from crescando.cluster.session.store import Store
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive, stop_cluster
 from crescando.roles.protocol.discovery import ProcessState
 from crescando.routing.rubberband.config import Rubberband
-from crescando.session.store import Store
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.testing.simulation.references import as_reference
 from crescando.types import ProcessId

@@ -25,9 +25,9 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.subsessions import BlockHome
 from crescando.client.futures.promise import Promise
 from crescando.client.transactions.atomic.order import SessionOrder
+from crescando.cluster.session.callers import Ownership, inherited_keys
+from crescando.cluster.session.executors import Executors
 from crescando.errors import ClosedError, StatementError
-from crescando.session.callers import Ownership, inherited_keys
-from crescando.session.executors import Executors
 
 if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher

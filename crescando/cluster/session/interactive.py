@@ -16,10 +16,10 @@ from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.client.transactions.retry import finish, finish_async
+from crescando.cluster.session.executors import Executors
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
-from crescando.session.executors import Executors
 
 
 class SerializableTransaction:

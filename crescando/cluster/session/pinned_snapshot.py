@@ -10,11 +10,11 @@ from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.table import Table
+from crescando.cluster.session.executors import Executors
 from crescando.errors import PluginError
 from crescando.expressions.binder.template import Params
 from crescando.roles.protocol.pins import PinReplicas
 from crescando.schema import TableSchema
-from crescando.session.executors import Executors
 
 _NAMING = ("database", "schema", "tombstone", "type")
 

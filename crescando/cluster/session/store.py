@@ -50,6 +50,7 @@ from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.transactions.atomic.order import SessionOrder
 from crescando.client.transactions.mode import Mode
 from crescando.client.transactions.retry import retrying, retrying_async
+from crescando.cluster.session.blocks import Blocks
 from crescando.common.clock import time
 from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
@@ -63,7 +64,6 @@ from crescando.query.visible_schemas import VisibleSchemas
 from crescando.registry import Choice
 from crescando.roles.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import DataType, Partition, TableSchema
-from crescando.session.blocks import Blocks
 from crescando.types import LoadId
 
 if TYPE_CHECKING:
@@ -79,11 +79,11 @@ if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
+    from crescando.cluster.session.executors import Executors
+    from crescando.cluster.session.interactive import SerializableTransaction
+    from crescando.cluster.session.pinned_snapshot import Pinned
     from crescando.expressions.binder.arguments import Columns, Where
     from crescando.query.description import Description
-    from crescando.session.executors import Executors
-    from crescando.session.interactive import SerializableTransaction
-    from crescando.session.pinned_snapshot import Pinned
 
 T = TypeVar("T")
 
@@ -420,7 +420,7 @@ class Session:
 
         Wait for the session's earlier statements before using it, and end it with SQL.
         """
-        from crescando.session.interactive import SerializableTransaction
+        from crescando.cluster.session.interactive import SerializableTransaction
 
         opened = self._blocks.transaction()
         return None if opened is None else SerializableTransaction(opened, self.table)
@@ -727,7 +727,7 @@ class Session:
         (1, False)
         """
 
-        from crescando.session.interactive import SerializableTransaction
+        from crescando.cluster.session.interactive import SerializableTransaction
 
         def call(dispatcher: TransactionDispatcher) -> T:
             use, thread = self._dispatcher.lock_use, threading.get_ident()
@@ -763,7 +763,7 @@ class Session:
         locks: bool = False,
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
-        from crescando.session.interactive import SerializableTransaction
+        from crescando.cluster.session.interactive import SerializableTransaction
 
         self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
@@ -800,7 +800,7 @@ class Session:
             of this session and its subsessions. The default level is then read committed.
         """
         from crescando.client.transactions.dispatcher import TransactionDispatcher
-        from crescando.session.interactive import SerializableTransaction
+        from crescando.cluster.session.interactive import SerializableTransaction
 
         self._dispatcher.check_entry()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
@@ -1096,7 +1096,7 @@ class Session:
         ...                 print(page.rows())
         [(8, '9F')]
         """
-        from crescando.session.pinned_snapshot import Pinned
+        from crescando.cluster.session.pinned_snapshot import Pinned
 
         return Pinned._of(pin(self._blocks.home_of_caller(), tables, lease_s, timeout_s))
 
@@ -1206,7 +1206,7 @@ class Session:
         if owner is None:
             opened += [x for each in family for begun in each._begun.copy() if (x := begun()) is not None]
         if opened:
-            from crescando.session.leftovers import abort_when_awaited
+            from crescando.cluster.session.leftovers import abort_when_awaited
 
             abort_when_awaited([each._dispatcher for each in family], opened, is_due)
 
