@@ -21,7 +21,7 @@ from benchmarks.paper.scalability import USUAL_REPLICAS
 from benchmarks.paper.workloads import WRITE, Tickets, Workload
 from benchmarks.report import progress
 from benchmarks.tickets.generate import tickets
-from crescando.administration.status import ClusterStatus
+from crescando.cluster.administration.status import ClusterStatus
 from crescando.types import ProcessId
 
 KINDS = WRITE, "snapshot"

@@ -217,7 +217,7 @@ def _change(args: argparse.Namespace) -> int:
 @contextmanager
 def following_replication(cluster: Any, file: ClusterFile) -> Iterator[None]:
     """Keep ``min_replicas`` at its default, if it is there, when a move changes the number of replicas."""
-    from crescando.administration.status import replication_of
+    from crescando.cluster.administration.status import replication_of
     from crescando.spec import default_min_replicas
 
     before = cluster.config()

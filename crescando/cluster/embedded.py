@@ -15,10 +15,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando.administration.api import Administration
-from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.cluster.administration.api import Administration
+from crescando.cluster.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.local_sessions import LocalSessions
@@ -55,7 +55,7 @@ from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
-    from crescando.administration.status import ClusterStatus, ProcessStatus
+    from crescando.cluster.administration.status import ClusterStatus, ProcessStatus
     from crescando.dashboard.server import Dashboard
     from crescando.nodes.monitor.endpoints import MonitoringServer
     from crescando.nodes.monitor.health import Health
@@ -295,7 +295,7 @@ class Cluster(Administration):
         return *self._statuses["storage"], *self._statuses["super"]
 
     def _statuses_of(self, role: str) -> tuple[ProcessStatus, ...]:
-        from crescando.administration.status import ProcessStatus
+        from crescando.cluster.administration.status import ProcessStatus
 
         known = ((process, self._processes[process]) for process in self._processes.of_role(role))
         return tuple(ProcessStatus(process, state.is_running, state.reason) for process, state in known)

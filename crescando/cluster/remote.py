@@ -15,12 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from crescando.administration.api import Administration
-from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
-from crescando.administration.status import ProcessStatus
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
+from crescando.cluster.administration.api import Administration
+from crescando.cluster.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
+from crescando.cluster.administration.status import ProcessStatus
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.locator import Locator

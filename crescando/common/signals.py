@@ -39,7 +39,7 @@ _PACKAGE = os.path.dirname(os.path.dirname(sys._getframe().f_code.co_filename)) 
 _WAIT = "crescando.client.futures.waiting", "block"
 
 _HOLD_NOTHING = (
-    "crescando.administration.events",
+    "crescando.cluster.administration.events",
     "crescando.client.execution.handles",
     "crescando.client.feeds.feed",
     "crescando.client.futures.waiting",

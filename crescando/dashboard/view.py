@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
-from crescando.administration.plans import describe
-from crescando.administration.status import changes_of
+from crescando.cluster.administration.plans import describe
+from crescando.cluster.administration.status import changes_of
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.nodes.monitor.statements import being_prepared
 from crescando.routing.rubberband.config import Rubberband

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando.administration import moves
-from crescando.administration.api import Administration
-from crescando.administration.events import Occurrence
-from crescando.administration.moves import Move
+from crescando.cluster.administration import moves
+from crescando.cluster.administration.api import Administration
+from crescando.cluster.administration.events import Occurrence
+from crescando.cluster.administration.moves import Move
 from crescando.cluster.embedded import Cluster
 from crescando.errors import (
     ClosedError,

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 import crescando
-from crescando.administration.api import Administration
-from crescando.administration.moves import Move
+from crescando.cluster.administration.api import Administration
+from crescando.cluster.administration.moves import Move
 from crescando.cluster.embedded import Cluster
 from crescando.errors import MoveDroppedError, SpecError
 from crescando.roles.protocol.requests import Isolation

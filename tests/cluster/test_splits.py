@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.administration.queries import AdminQueries
+from crescando.cluster.administration.queries import AdminQueries
 from crescando.compute.columns.derived_positions import DerivedPositions
 from crescando.engine.storage.splits import Split
 
@@ -17,7 +17,7 @@ N_ROWS, N_ADDED = 200_000, 50
 
 @pytest.mark.parametrize("n_deleted", [10, N_ROWS // 2], ids=["kept", "compacted"])
 def test_a_split_reads_only_the_keys_that_have_arrived_or_moved(n_deleted, monkeypatch):
-    monkeypatch.setattr("crescando.administration.queries.REPLY_S", 120)
+    monkeypatch.setattr("crescando.cluster.administration.queries.REPLY_S", 120)
     prepare, live_rows, positions = AdminQueries.prepare_split, Split.live_rows, DerivedPositions.__getitem__
     n_read = []
 

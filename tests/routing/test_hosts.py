@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from crescando.administration.requests import ChangeRequest
+from crescando.cluster.administration.requests import ChangeRequest
 from crescando.errors import SpecError
 from crescando.registry import select
 from crescando.routing.rubberband.config import Rubberband

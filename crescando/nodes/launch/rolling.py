@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.administration.status import changes_of
+from crescando.cluster.administration.status import changes_of
 from crescando.errors import DeadlineError, PluginError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.monitor.health import Health

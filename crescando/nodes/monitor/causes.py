@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from crescando.administration.verification import verification_of
+from crescando.cluster.administration.verification import verification_of
 from crescando.nodes.monitor.problems import Problem
 from crescando.roles.protocol.discovery import NodeState, NodeStatus
 from crescando.routing.rubberband.config import Rubberband

@@ -11,7 +11,12 @@ from typing import Any
 
 from msgspec import structs
 
-from crescando.administration.status import changes_of, describe_data, healing_obstacle, replication_of
+from crescando.cluster.administration.status import (
+    changes_of,
+    describe_data,
+    healing_obstacle,
+    replication_of,
+)
 from crescando.composition.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from crescando.administration.status import changes_of, replication_of
-from crescando.administration.verification import verification_of
+from crescando.cluster.administration.status import changes_of, replication_of
+from crescando.cluster.administration.verification import verification_of
 from crescando.roles.protocol.discovery import NodeState, NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import decode_config, user_tables

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.administration.status import changes_of, describe_data, healing_obstacle
+from crescando.cluster.administration.status import changes_of, describe_data, healing_obstacle
 from crescando.nodes.clusterfile import NodeEntry
 from crescando.roles.protocol.discovery import NodeStatus
 from crescando.routing.store import ReplicaSet, StoreConfig

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from crescando.administration.status import healing_obstacle
+from crescando.cluster.administration.status import healing_obstacle
 from crescando.consensus.membership import MembershipHistory
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.nodes.monitor.inspection import is_standby_router, lead_of

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from crescando.administration.status import describe_data
+from crescando.cluster.administration.status import describe_data
 from crescando.nodes.recovery.evidence import Evidence, Running
 from crescando.nodes.recovery.proof import Doubt, Proof
 from crescando.roles.protocol.discovery import Startup

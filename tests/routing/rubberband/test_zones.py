@@ -6,8 +6,8 @@ from itertools import combinations, count, permutations
 
 import pytest
 
-from crescando.administration.plans import plan_for
-from crescando.administration.requests import ChangeRequest
+from crescando.cluster.administration.plans import plan_for
+from crescando.cluster.administration.requests import ChangeRequest
 from crescando.common.scopes import merged
 from crescando.errors import PluginError
 from crescando.nodes.server.handover import handover_moves

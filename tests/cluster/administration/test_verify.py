@@ -5,7 +5,7 @@ import threading
 import pytest
 
 import crescando
-from crescando.administration.verification import TableDifference, Verification
+from crescando.cluster.administration.verification import TableDifference, Verification
 from crescando.errors import RefusedError, SpecError
 from crescando.spec import ClusterSpec, HealingPolicy
 from crescando.types import ProcessId

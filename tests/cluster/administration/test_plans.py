@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from crescando.administration.plans import MovePlan, plan_for
-from crescando.administration.requests import ChangeRequest, standbys
-from crescando.administration.status import status_of
+from crescando.cluster.administration.plans import MovePlan, plan_for
+from crescando.cluster.administration.requests import ChangeRequest, standbys
+from crescando.cluster.administration.status import status_of
 from crescando.composition.naming import identify
 from crescando.errors import SpecError
 from crescando.routing.batch import Message

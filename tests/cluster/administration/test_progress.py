@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.administration.progress import Progress, TransferReports, progress_of
+from crescando.cluster.administration.progress import Progress, TransferReports, progress_of
 from crescando.roles.protocol.migration import CopyProgress, TransferId
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import RingChange

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from crescando.administration.requests import ChangeRequest
+from crescando.cluster.administration.requests import ChangeRequest
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.composition.backend.loop_backend import LoopBackend
@@ -27,8 +27,8 @@ from crescando.routing.store import StoreConfig, unsupported
 from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
-    from crescando.administration.plans import MovePlan
-    from crescando.administration.progress import TransferReports
+    from crescando.cluster.administration.plans import MovePlan
+    from crescando.cluster.administration.progress import TransferReports
 
 REPLY_S = 5.0
 """Long enough for a leader election."""
@@ -77,7 +77,7 @@ class AdminQueries:
         self, request: ChangeRequest, config: Rubberband, estimate: SizeEstimate | None = None
     ) -> tuple[MovePlan, SizeEstimate | None]:
         """Return a plan and its size estimate, which a retry can pass back as `estimate`."""
-        from crescando.administration.plans import plan_for, within_room
+        from crescando.cluster.administration.plans import plan_for, within_room
 
         if estimate is None:
             # Skip estimation for a request that is refused regardless of sizes.
@@ -169,7 +169,7 @@ class AdminQueries:
 
     def transfer_reports(self, changes: RingChanges) -> TransferReports:
         """Fetch the progress of range transfers from their receivers."""
-        from crescando.administration.progress import TransferReports
+        from crescando.cluster.administration.progress import TransferReports
 
         receivers = {copy.receiver for change in changes for copy in change.copies}
         futures = {receiver: self._backend().ask(receiver, ProgressRequest) for receiver in sorted(receivers)}

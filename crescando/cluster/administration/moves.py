@@ -12,11 +12,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from crescando.administration.events import EventLog
-from crescando.administration.queries import AdminQueries, SizeEstimate
-from crescando.administration.requests import ChangeRequest
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
+from crescando.cluster.administration.events import EventLog
+from crescando.cluster.administration.queries import AdminQueries, SizeEstimate
+from crescando.cluster.administration.requests import ChangeRequest
 from crescando.common.clock import time
 from crescando.common.threads import Future
 from crescando.composition.backend.loop_backend import LoopBackend
@@ -39,8 +39,8 @@ from crescando.routing.rubberband.placement import RangeSize
 from crescando.routing.rubberband.ring import Ring
 
 if TYPE_CHECKING:
-    from crescando.administration.plans import MovePlan
-    from crescando.administration.progress import MoveState
+    from crescando.cluster.administration.plans import MovePlan
+    from crescando.cluster.administration.progress import MoveState
 
 ATTEMPTS = 5
 """Limit on planning attempts; a layout change causes a retry, and the last refusal is raised."""
@@ -77,7 +77,7 @@ class Moved:
     took_s: float
 
     def __str__(self) -> str:
-        from crescando.administration.plans import describe
+        from crescando.cluster.administration.plans import describe
 
         return f"{describe(self.transformation)}; done in {self.took_s:.1f} s"
 
@@ -105,7 +105,7 @@ class Move(ControlHandle[Moved]):
     def __init__(
         self, dispatcher: Dispatcher, wish: ChangeRequest | None, cancel: Callable[[Move], None], what: str
     ) -> None:
-        from crescando.administration.progress import Progress
+        from crescando.cluster.administration.progress import Progress
 
         self.outcome: Future[Moved] = Future()
         super().__init__(dispatcher, self.outcome, lambda moved: moved, what)
@@ -131,7 +131,7 @@ class Move(ControlHandle[Moved]):
         self._cancel(self)
 
     def _name(self) -> str:
-        from crescando.administration.plans import describe
+        from crescando.cluster.administration.plans import describe
 
         known = None if self.plan is None else self.plan.transformation
         return super()._name() if known is None else describe(known)
@@ -238,7 +238,7 @@ class MoveTracker:
 
     def poll(self) -> float | None:
         """Update the tracked moves; return the delay until the next poll, or None if none remain."""
-        from crescando.administration.progress import progress_of
+        from crescando.cluster.administration.progress import progress_of
 
         if not self._tracked:
             return None
@@ -317,7 +317,7 @@ class MoveTracker:
 
     def adopt(self, make: Callable[[RingChange], Move]) -> tuple[Move, ...]:
         """Track every change in progress, including other clients', and return them in completion order."""
-        from crescando.administration.plans import plan_of
+        from crescando.cluster.administration.plans import plan_of
 
         _, config = self._queries.layout()
         if any(change.id not in self._tracked for change in config.changes):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, cast
 
-from crescando.administration.queries import AdminQueries
+from crescando.cluster.administration.queries import AdminQueries
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.roles.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.routing.rubberband.config import Rubberband

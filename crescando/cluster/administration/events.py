@@ -65,7 +65,7 @@ class Occurrence:
 
 
 def describe_event(what: EventBody | Missed) -> str:
-    from crescando.administration.plans import describe, ring_share
+    from crescando.cluster.administration.plans import describe, ring_share
 
     match what:
         case Joined(process):

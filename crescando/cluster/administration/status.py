@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from crescando.administration.plans import describe, ring_share
-from crescando.administration.progress import Progress
+from crescando.cluster.administration.plans import describe, ring_share
+from crescando.cluster.administration.progress import Progress
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.config import Rubberband

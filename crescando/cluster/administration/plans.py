@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from crescando.administration.requests import ChangeRequest, available_storages
+from crescando.cluster.administration.requests import ChangeRequest, available_storages
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from crescando.administration.worker import Worker
+from crescando.cluster.administration.worker import Worker
 from crescando.errors import ClosedError
 
 SECONDS = 60.0

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from crescando.administration.events import EventLog, EventStream
-from crescando.administration.moves import Move, MoveTracker
-from crescando.administration.queries import AdminQueries
-from crescando.administration.requests import REPLICATION_MAX, Action, ChangeRequest
-from crescando.administration.worker import Worker
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, outage_limit_s
+from crescando.cluster.administration.events import EventLog, EventStream
+from crescando.cluster.administration.moves import Move, MoveTracker
+from crescando.cluster.administration.queries import AdminQueries
+from crescando.cluster.administration.requests import REPLICATION_MAX, Action, ChangeRequest
+from crescando.cluster.administration.worker import Worker
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Mutex
 from crescando.composition.backend.loop_backend import LoopBackend
@@ -31,10 +31,10 @@ from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
 
 if TYPE_CHECKING:
-    from crescando.administration.plans import MovePlan
-    from crescando.administration.progress import Progress
-    from crescando.administration.status import ClusterStatus, ProcessStatus
-    from crescando.administration.verification import Verification
+    from crescando.cluster.administration.plans import MovePlan
+    from crescando.cluster.administration.progress import Progress
+    from crescando.cluster.administration.status import ClusterStatus, ProcessStatus
+    from crescando.cluster.administration.verification import Verification
 
 VERIFY_S = 3600.0
 """The default wait for a comparison, which yields to the clients' operations."""
@@ -153,7 +153,7 @@ class Administration:
         return ""
 
     def _adopted_move(self, change: RingChange) -> Move:
-        from crescando.administration.plans import describe
+        from crescando.cluster.administration.plans import describe
 
         return Move(self._ensure_connected(), None, self._cancel, describe(change.transformation))
 
@@ -245,7 +245,7 @@ class Administration:
         A replica that a majority contradicts is expelled, and repaired like any that has failed.
         Tables with a partitioner plug-in are also searched for a primary key that is stored twice.
         """
-        from crescando.administration.table_checks import verified
+        from crescando.cluster.administration.table_checks import verified
 
         deadline = Deadline(timeout_s)
         config = self._queries.compare(timeout_s)
@@ -307,7 +307,7 @@ class Administration:
         return self._in_worker(self._status, "the status request")
 
     def _status(self) -> ClusterStatus:
-        from crescando.administration.status import ClusterStatus, by_role, changes_of, status_of
+        from crescando.cluster.administration.status import ClusterStatus, by_role, changes_of, status_of
 
         stale = ""
         position = -1
@@ -334,7 +334,7 @@ class Administration:
         )
 
     def _progress(self, changes: RingChanges) -> dict[MessageId, Progress]:
-        from crescando.administration.progress import progress_of
+        from crescando.cluster.administration.progress import progress_of
 
         reports = self._queries.transfer_reports(changes)
         return {
@@ -347,7 +347,7 @@ class Administration:
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
         """Return the routers that the administration client knows."""
-        from crescando.administration.status import ProcessStatus
+        from crescando.cluster.administration.status import ProcessStatus
 
         return tuple(
             ProcessStatus(router, True) for router in sorted(self._connected_client().core.multicast.routers)

@@ -11,7 +11,13 @@ from typing import Any
 
 import pytest
 
-from crescando.administration.events import RETAINED_MAX, EventLog, EventStream, Missed, describe_event
+from crescando.cluster.administration.events import (
+    RETAINED_MAX,
+    EventLog,
+    EventStream,
+    Missed,
+    describe_event,
+)
 from crescando.errors import ClosedError, CrescandoError
 from crescando.roles.protocol.messages import WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, EventHistory

@@ -6,12 +6,12 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 
-from crescando.administration.duplicates import duplicate_keys
-from crescando.administration.verification import TableDifference, Verification, verification_of
 from crescando.client.bulk.pin import pin
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Deadline, result_steps, wait
 from crescando.client.table import Table
+from crescando.cluster.administration.duplicates import duplicate_keys
+from crescando.cluster.administration.verification import TableDifference, Verification, verification_of
 from crescando.common.scopes import covers
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.errors import CrescandoError, UnknownTableError
