@@ -187,12 +187,12 @@ torture: torture-processes torture-hosts ## Run the next two targets
 
 LOOPS ?= 25
 torture-processes: $(READY) ## Kill, pause and partition real processes during ring changes (LOOPS=25)
-	$(BIN)/python -m tests.nodes.torture --loops $(LOOPS)
+	$(BIN)/python -m tests.cluster.nodes.torture --loops $(LOOPS)
 
 MINUTES ?= 30
 NETWORK ?= --delay-ms 2 --jitter-ms 2 --loss 0.01
 torture-hosts: $(READY) ## Cut, throttle, kill and replace hosts in network namespaces; needs root (MINUTES=30)
-	$(BIN)/python -m tests.nodes.torture.hosts --minutes $(MINUTES) $(NETWORK)
+	$(BIN)/python -m tests.cluster.nodes.torture.hosts --minutes $(MINUTES) $(NETWORK)
 
 torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
 	$(BIN)/python -m tests.composition.durability.torture
@@ -204,13 +204,13 @@ exhaustive-scopes: $(READY) ## Explore every interleaving of small clusters (abo
 	$(BIN)/python -m tests.testing.modelcheck.deeper_scopes
 
 exhaustive-starts: $(READY) ## Check every start after each history of five events on three and four hosts
-	for hosts in 3 4; do $(BIN)/python -m tests.nodes.starts.enumeration $$hosts 5 || exit; done
+	for hosts in 3 4; do $(BIN)/python -m tests.cluster.nodes.starts.enumeration $$hosts 5 || exit; done
 
 fuzz: $(READY) ## Send malformed frames to a local node
 	$(BIN)/python -m fuzz.frames
 
 slow-reader: $(READY) ## Check that a stalled client does not delay others
-	$(BIN)/python -m tests.nodes.slow_reader
+	$(BIN)/python -m tests.cluster.nodes.slow_reader
 
 ##@ Benchmarks
 

@@ -36,7 +36,7 @@ from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import machine, markdown, out_path, progress
 from benchmarks.reuse import no_reuse_setting
 from benchmarks.tenants import load as tenants
-from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
+from crescando.cluster.nodes.launch.run_directory import RUN_ROOT, find_running
 
 WORKLOADS = {"dashboards": load.workload, "tenants": tenants.workload}
 

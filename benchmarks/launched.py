@@ -19,8 +19,8 @@ from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
 from benchmarks.reuse import no_reuse_setting
 from crescando.certificates import Authority
+from crescando.cluster.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.compute.warming import compiling
-from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.types import ProcessId
 
 ROUTERS = 3

@@ -38,17 +38,17 @@ SOAKS = {
     ),
     "hosts": Soak(
         "Simulate slow hosts and damaged files",
-        "{python} -m tests.nodes.simulation.bad_hosts 0 {seeds}",
+        "{python} -m tests.cluster.nodes.simulation.bad_hosts 0 {seeds}",
         2_000,
     ),
     "starts": Soak(
         "Compare simulated starts after rollbacks and losses with a model",
-        "{python} -m tests.nodes.starts.replay 0 {seeds}",
+        "{python} -m tests.cluster.nodes.starts.replay 0 {seeds}",
         500,
     ),
     "outages": Soak(
         "Simulate outages, slow links, clock steps and outdated cluster files",
-        SIMULATE + " outages && {python} -m tests.nodes.simulation.rosters 0 {seeds}",
+        SIMULATE + " outages && {python} -m tests.cluster.nodes.simulation.rosters 0 {seeds}",
         2_000,
     ),
     "disk": Soak(
@@ -87,13 +87,13 @@ SOAKS = {
     ),
     "upgrade-races": Soak(
         "Simulate a finalization that races with a rollback",
-        "{python} -m tests.nodes.simulation.upgrades 0 {seeds}",
+        "{python} -m tests.cluster.nodes.simulation.upgrades 0 {seeds}",
         200,
     ),
     "differential": Soak("Compare every engine layout with SQLite", "{python} -m tests.engine.soak"),
     "engine": Soak("Check that memory stays flat for ten minutes", "{python} -m tests.engine.churn"),
     "certificates": Soak(
-        "Renew certificates under load for five minutes", "{python} -m tests.nodes.rotation"
+        "Renew certificates under load for five minutes", "{python} -m tests.cluster.nodes.rotation"
     ),
 }
 

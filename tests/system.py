@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.peers.databases import postgres_server
 from crescando.catalog.datatypes.collations import collation_named
-from crescando.nodes.launch.doctor import JAVA_MIN, check_java
+from crescando.cluster.nodes.launch.doctor import JAVA_MIN, check_java
 
 JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
 POSTGRES_VERSIONS = Path("/usr/lib/postgresql")

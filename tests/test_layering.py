@@ -102,7 +102,7 @@ PLANTED_IMPORTS = [
     ("catalog/names", "crescando.schema"),
     ("query/logical/__init__", "crescando.query.cut"),
     ("query/execute/merging", "crescando.query.execute.joins"),
-    ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
+    ("nodes/clusterfile", "crescando.cluster.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.compute.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),
     ("engine/scan/programs/binding", "crescando.engine.scan.programs.reuse.kept"),

@@ -15,8 +15,8 @@ from benchmarks.peers.lines import Lines
 from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import MEMBERS
 from crescando.certificates import Authority
+from crescando.cluster.nodes.address_book import AddressBook
 from crescando.composition.runtime.loop import LoopScheduler
-from crescando.nodes.address_book import AddressBook
 from crescando.roles.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
 from crescando.transport.sockets import SocketTransport

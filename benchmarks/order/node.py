@@ -18,9 +18,9 @@ from typing import Any
 from benchmarks.order.cores import Destination
 from benchmarks.order.event_loop import run
 from benchmarks.order.hosting import Processes, assembly_of
+from crescando.cluster.nodes.address_book import AddressBook
 from crescando.composition.runtime.interpreter import tune_interpreter
 from crescando.composition.runtime.loop import LoopScheduler
-from crescando.nodes.address_book import AddressBook
 from crescando.process import ProcessCore
 from crescando.roles.protocol import codec as wire
 from crescando.roles.protocol.discovery import ProcessAddress

@@ -21,9 +21,9 @@ from benchmarks.kernels import wait_for_kernels
 from benchmarks.peers.databases.postgres_server import program_folder
 from benchmarks.report import markdown, progress, save
 from benchmarks.round_trips import client
-from tests.nodes.clusters import until
-from tests.nodes.torture.hosts.distance import Cable
-from tests.nodes.torture.hosts.fleet import Fleet, Machine
+from tests.cluster.nodes.clusters import until
+from tests.cluster.nodes.torture.hosts.distance import Cable
+from tests.cluster.nodes.torture.hosts.fleet import Fleet, Machine
 
 ROUND_TRIP_MS = 40
 """It is long enough that the processing of a statement hardly counts."""

@@ -2,7 +2,7 @@
 
 The first two copy all tables between a directory and a cluster or embedded store (`backups.backup`).
 ``recover`` rebuilds a cluster without a data directory from the memory of its storage nodes after it has lost
-its router majority (`nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
+its router majority (`cluster.nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ def register(commands: Any) -> None:
 
 
 def _recover(args: argparse.Namespace) -> int:
+    from crescando.cluster.nodes.credentials import client_credentials
+    from crescando.cluster.nodes.recovery.coordinator import recover
     from crescando.mirror import row_counts
-    from crescando.nodes.credentials import client_credentials
-    from crescando.nodes.recovery.coordinator import recover
 
     file, folder = find_file(args.file)
     with chdir(folder):

@@ -1,6 +1,6 @@
 """Commands that start, stop and inspect a cluster, and the helpers with which all commands locate one.
 
-``up`` runs the launcher (`nodes.launch`) or a single node, and ``down`` signals the launcher to stop.
+``up`` runs the launcher (`cluster.nodes.launch`) or a single node, and ``down`` signals the launcher to stop.
 ``status`` queries every node, ``doctor`` also checks this host, and ``consensus`` sends a command to the
 consensus plug-in. ``docs/reference/cli.md`` lists the exit statuses.
 """
@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Any
 from crescando.errors import SpecError
 
 if TYPE_CHECKING:
+    from crescando.cluster.nodes.clusterfile import ClusterFile
+    from crescando.cluster.nodes.launch.run_directory import RunRecord
     from crescando.cluster.remote import RemoteCluster
     from crescando.cluster.session.store import Store
-    from crescando.nodes.clusterfile import ClusterFile
-    from crescando.nodes.launch.run_directory import RunRecord
     from crescando.types import ProcessId
 
 DEFAULT_FILE = Path("cluster.toml")
@@ -152,8 +152,8 @@ def register(commands: Any) -> None:
 
 
 def _consensus(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import client_credentials
-    from crescando.nodes.discovery import command_consensus
+    from crescando.cluster.nodes.credentials import client_credentials
+    from crescando.cluster.nodes.discovery import command_consensus
 
     file, folder = find_file(args.file)
     with chdir(folder):
@@ -164,7 +164,7 @@ def _consensus(args: argparse.Namespace) -> int:
 
 
 def _doctor(args: argparse.Namespace) -> int:
-    from crescando.nodes.launch.doctor import run_checks
+    from crescando.cluster.nodes.launch.doctor import run_checks
 
     if args.what == "spark":
         from crescando.spark.doctor import examine_spark
@@ -207,9 +207,9 @@ def add_cluster_options(command: argparse.ArgumentParser) -> None:
 
 
 def _up(args: argparse.Namespace) -> int:
-    from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.launch.launcher import Launcher
-    from crescando.nodes.server.lifecycle import READY_S
+    from crescando.cluster.nodes.clusterfile import read_cluster_file
+    from crescando.cluster.nodes.launch.launcher import Launcher
+    from crescando.cluster.nodes.server.lifecycle import READY_S
 
     file = read_cluster_file(args.file).giving_up(args.without, accepts_loss=args.accept_loss)
     default_s = math.inf if file.host else READY_S
@@ -246,7 +246,7 @@ def _subject(run: ClusterFile | RunRecord) -> str:
 
 
 def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> int:
-    from crescando.nodes.server.lifecycle import make_node, run_node
+    from crescando.cluster.nodes.server.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
     node = make_node(file, args.node, founds=args.found, replaces=args.replace)
@@ -261,15 +261,15 @@ def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> 
 
 
 def _report_set_aside(file: ClusterFile) -> None:
+    from crescando.cluster.nodes.launch.doctor import set_aside_here
     from crescando.composition.durability.set_aside import HINT, describe_set_aside
-    from crescando.nodes.launch.doctor import set_aside_here
 
     if paths := set_aside_here(file):
         _print(f"warning: {describe_set_aside(paths)}; {HINT}")
 
 
 def _report_ready(line: str) -> None:
-    from crescando.nodes.server.systemd import notify
+    from crescando.cluster.nodes.server.systemd import notify
 
     _print(line)
     notify("READY=1")
@@ -277,8 +277,8 @@ def _report_ready(line: str) -> None:
 
 def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
     """Start a launcher in the background, and return once its nodes are ready or it has failed."""
-    from crescando.nodes.launch.launcher import launcher_command
-    from crescando.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, find_running, make_folder
+    from crescando.cluster.nodes.launch.launcher import launcher_command
+    from crescando.cluster.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, find_running, make_folder
 
     folder = make_folder(RUN_ROOT, file.name)
     path = folder / LAUNCHER_LOG
@@ -314,8 +314,8 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
 
 def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
     """Stop a launcher and its nodes, and remove the run directory in case the launcher did not."""
-    from crescando.nodes.launch.run_directory import is_locked, remove
-    from crescando.nodes.server.lifecycle import STOP_TIMEOUT_S
+    from crescando.cluster.nodes.launch.run_directory import is_locked, remove
+    from crescando.cluster.nodes.server.lifecycle import STOP_TIMEOUT_S
 
     launcher.terminate()
     try:
@@ -329,8 +329,8 @@ def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
 
 
 def _down(args: argparse.Namespace) -> int:
-    from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.launch.run_directory import find_running, stop_cluster
+    from crescando.cluster.nodes.clusterfile import read_cluster_file
+    from crescando.cluster.nodes.launch.run_directory import find_running, stop_cluster
 
     name = None if args.file is None else read_cluster_file(args.file).name
     running = find_running(name)
@@ -348,7 +348,7 @@ def _down(args: argparse.Namespace) -> int:
 
 def _stop_host(running: RunRecord) -> None:
     """Wait while a host's nodes drain, and show what a detached launcher logs before it deletes its log."""
-    from crescando.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, stop_cluster
+    from crescando.cluster.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, stop_cluster
 
     with (RUN_ROOT / running.name / LAUNCHER_LOG).open("a+", errors="replace") as log:
         stop_cluster(running, math.inf)
@@ -362,7 +362,7 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
     Yields the store, its replication factor and a function that kills a process. Raises `SpecError` if no
     cluster is running or `table` already exists.
     """
-    from crescando.nodes.launch.run_directory import find_running
+    from crescando.cluster.nodes.launch.run_directory import find_running
 
     running = find_running()
     if running is None:
@@ -399,8 +399,8 @@ def connected(
 
     A command that `writes` rows or tables is refused until an upgrade is final, like any other client.
     """
+    from crescando.cluster.nodes.credentials import certificate_path
     from crescando.cluster.remote import connect, connect_operator
-    from crescando.nodes.credentials import certificate_path
 
     certificates = folder / file.certificates
     if file.host and not certificate_path(certificates, "client", ADMIN).exists():
@@ -418,10 +418,10 @@ def connected(
 
 
 def _status(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.discovery import Connections
-    from crescando.nodes.launch.rolling import wait_for
-    from crescando.nodes.monitor.health import fetch_health
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.discovery import Connections
+    from crescando.cluster.nodes.launch.rolling import wait_for
+    from crescando.cluster.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
     credentials = observer_credentials(folder / file.certificates)
@@ -447,8 +447,8 @@ def find_file(path: Path | None) -> tuple[ClusterFile, Path]:
 
     Without an explicit path, use the file of the cluster started from this directory, or else `DEFAULT_FILE`.
     """
-    from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.launch.run_directory import find_running
+    from crescando.cluster.nodes.clusterfile import read_cluster_file
+    from crescando.cluster.nodes.launch.run_directory import find_running
 
     if path is not None:
         return read_cluster_file(path), Path.cwd()

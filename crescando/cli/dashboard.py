@@ -43,9 +43,9 @@ def _dashboard(args: argparse.Namespace) -> int:
 @contextmanager
 def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
     """Serve the dashboard of a cluster and yield its URL."""
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.monitor.health import Health, fetch_health
     from crescando.dashboard.server import Dashboard
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.monitor.health import Health, fetch_health
 
     file, folder = find_file(path)
     certificates = folder / file.certificates

@@ -22,7 +22,7 @@ from crescando.errors import DeadlineError, SpecError
 from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import ClusterFile
+    from crescando.cluster.nodes.clusterfile import ClusterFile
     from crescando.roles.protocol.branches import PreparationProgress
 
 MOVE_TIMEOUT_S = 3600.0
@@ -317,7 +317,7 @@ def _events(args: argparse.Namespace) -> int:
 
 def _top(args: argparse.Namespace) -> int:
     from crescando.cli.waits import format_waits
-    from crescando.nodes.monitor.statements import being_prepared
+    from crescando.cluster.nodes.monitor.statements import being_prepared
 
     with connected(*find_file(args.file)) as store:
         cluster = store.cluster

@@ -13,8 +13,8 @@ from crescando.cli.elastic import POLL_S, add_move_command, await_move, followin
 from crescando.errors import DeadlineError, SpecError
 
 if TYPE_CHECKING:
+    from crescando.cluster.nodes.clusterfile import ClusterFile, NodeEntry
     from crescando.cluster.remote import RemoteCluster
-    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 
 LAUNCH_S = 120.0
 """How long a node that the launcher starts may take to join."""
@@ -36,9 +36,9 @@ def register(commands: Any) -> None:
 
 
 def _add_node(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.discovery import survey
-    from crescando.nodes.launch.additions import add_storage
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.discovery import survey
+    from crescando.cluster.nodes.launch.additions import add_storage
 
     file, folder = find_file(args.file)
     with connected(file, folder) as store, chdir(folder):
@@ -73,9 +73,9 @@ def assign_rows(
 
 def _have_started(file: ClusterFile, entry: NodeEntry, timeout_s: float) -> float:
     """Print how to start the node, unless the launcher does; return how long to wait for it."""
-    from crescando.nodes.credentials import certificate_for
-    from crescando.nodes.launch.host_folders import folder_of
-    from crescando.nodes.launch.run_directory import find_running, request_start
+    from crescando.cluster.nodes.credentials import certificate_for
+    from crescando.cluster.nodes.launch.host_folders import folder_of
+    from crescando.cluster.nodes.launch.run_directory import find_running, request_start
 
     if file.is_local(entry) and (running := find_running(file.name)) is not None:
         request_start(running, entry.node)

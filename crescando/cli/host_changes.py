@@ -20,13 +20,11 @@ from crescando.cli.certs import expiry_warning, lifetime_of
 from crescando.cli.clusters import ADMIN, connected
 from crescando.cli.elastic import await_move
 from crescando.cli.growth import assign_rows, await_member
-from crescando.cluster.remote import RemoteCluster
-from crescando.errors import SpecError
-from crescando.nodes.clusterfile import ClusterFile, NodeEntry, parse_cluster_file, read_cluster_file
-from crescando.nodes.credentials import client_credentials
-from crescando.nodes.discovery import NodeReply, Survey, describe_all, survey
-from crescando.nodes.launch.additions import listing, next_number, rewrite
-from crescando.nodes.launch.host_folders import (
+from crescando.cluster.nodes.clusterfile import ClusterFile, NodeEntry, parse_cluster_file, read_cluster_file
+from crescando.cluster.nodes.credentials import client_credentials
+from crescando.cluster.nodes.discovery import NodeReply, Survey, describe_all, survey
+from crescando.cluster.nodes.launch.additions import listing, next_number, rewrite
+from crescando.cluster.nodes.launch.host_folders import (
     HOSTS_ROOT,
     copy_lists,
     folder_of,
@@ -34,11 +32,13 @@ from crescando.nodes.launch.host_folders import (
     nodes_of,
     write_folder,
 )
-from crescando.nodes.launch.host_names import check_reachable, checked_host
-from crescando.nodes.launch.revocation import ISSUED_FILE, announce, deny_list, revoke
-from crescando.nodes.launch.rolling import POLL_S, host_dependence
-from crescando.nodes.monitor.health import fetch_health
-from crescando.nodes.monitor.readiness import ROUTERS_MIN
+from crescando.cluster.nodes.launch.host_names import check_reachable, checked_host
+from crescando.cluster.nodes.launch.revocation import ISSUED_FILE, announce, deny_list, revoke
+from crescando.cluster.nodes.launch.rolling import POLL_S, host_dependence
+from crescando.cluster.nodes.monitor.health import fetch_health
+from crescando.cluster.nodes.monitor.readiness import ROUTERS_MIN
+from crescando.cluster.remote import RemoteCluster
+from crescando.errors import SpecError
 from crescando.types import FULL_RING
 
 LEAVE_S = 10.0

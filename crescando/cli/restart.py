@@ -21,8 +21,8 @@ from crescando.cli.clusters import add_cluster_options, connected, find_file, se
 from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SpecError
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-    from crescando.nodes.launch.rolling import RollingRestart
+    from crescando.cluster.nodes.clusterfile import ClusterFile, NodeEntry
+    from crescando.cluster.nodes.launch.rolling import RollingRestart
     from crescando.types import ProcessId
 
 TIMEOUT_S = 600.0
@@ -72,8 +72,8 @@ def _restart(args: argparse.Namespace) -> int:
 
 def current_file(file: ClusterFile, folder: Path) -> ClusterFile:
     """Return a cluster file with the nodes and addresses that the cluster reports."""
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.discovery import survey
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.discovery import survey
 
     with suppress(CredentialsError):  # It is reported after any error in the arguments.
         return survey(file, observer_credentials(folder / file.certificates)).file
@@ -82,9 +82,9 @@ def current_file(file: ClusterFile, folder: Path) -> ClusterFile:
 
 def rolling_restart(file: ClusterFile, folder: Path, args: argparse.Namespace) -> RollingRestart:
     """Return the rolling restart that a command's options describe."""
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.launch.rolling import RollingRestart
-    from crescando.nodes.monitor.health import fetch_health
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.launch.rolling import RollingRestart
+    from crescando.cluster.nodes.monitor.health import fetch_health
 
     restart = _by_launcher(file) if args.exec is None else _by_command(args.exec, args.timeout)
     credentials = observer_credentials(folder / file.certificates)
@@ -110,7 +110,7 @@ def _named(file: ClusterFile, name: str) -> list[NodeEntry]:
 
 def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
     """Return a function that sends SIGTERM to a node, which the local launcher then starts again."""
-    from crescando.nodes.launch.run_directory import find_running
+    from crescando.cluster.nodes.launch.run_directory import find_running
 
     running = find_running(file.name)
     # Clusters can share a name, so make sure that the running one was started from this cluster file.

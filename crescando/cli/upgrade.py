@@ -1,4 +1,4 @@
-"""``crescando upgrade`` and ``crescando upgrade finalize``; `nodes.launch.upgrade` has their steps."""
+"""``crescando upgrade`` and ``crescando upgrade finalize``; `cluster.nodes.launch.upgrade` has their steps."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from crescando.errors import RefusedError, SpecError
 from crescando.levels import LEVEL, VERSION
 
 if TYPE_CHECKING:
-    from crescando.nodes.monitor.health import Health
+    from crescando.cluster.nodes.monitor.health import Health
 
 SPREAD_S = 10.0
 """How long ``finalize`` waits for every router to learn of the new level."""
@@ -46,7 +46,7 @@ def _run(args: argparse.Namespace) -> int:
 
 
 def _upgrade(args: argparse.Namespace) -> int:
-    from crescando.nodes.launch.upgrade import upgrade_nodes
+    from crescando.cluster.nodes.launch.upgrade import upgrade_nodes
 
     file, folder = find_file(args.file)
     file = current_file(file, folder)
@@ -67,11 +67,11 @@ def _upgrade(args: argparse.Namespace) -> int:
 
 
 def _finalize(args: argparse.Namespace) -> int:
-    from crescando.nodes.credentials import observer_credentials
-    from crescando.nodes.discovery import survey
-    from crescando.nodes.launch.rolling import wait_for
-    from crescando.nodes.launch.upgrade import finalization
-    from crescando.nodes.monitor.health import fetch_health
+    from crescando.cluster.nodes.credentials import observer_credentials
+    from crescando.cluster.nodes.discovery import survey
+    from crescando.cluster.nodes.launch.rolling import wait_for
+    from crescando.cluster.nodes.launch.upgrade import finalization
+    from crescando.cluster.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
     credentials = observer_credentials(folder / file.certificates)

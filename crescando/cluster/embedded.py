@@ -56,10 +56,10 @@ from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
     from crescando.cluster.administration.status import ClusterStatus, ProcessStatus
+    from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
+    from crescando.cluster.nodes.monitor.health import Health
+    from crescando.cluster.nodes.server.embedded import EmbeddedServer
     from crescando.dashboard.server import Dashboard
-    from crescando.nodes.monitor.endpoints import MonitoringServer
-    from crescando.nodes.monitor.health import Health
-    from crescando.nodes.server.embedded import EmbeddedServer
 
 logger = get_logger(__name__)
 
@@ -203,7 +203,7 @@ class Cluster(Administration):
             raise
 
     def _listen(self, address: str, tls: Path | str) -> str:
-        from crescando.nodes.server.embedded import EmbeddedServer
+        from crescando.cluster.nodes.server.embedded import EmbeddedServer
 
         server = EmbeddedServer(
             self._loop,
@@ -235,7 +235,7 @@ class Cluster(Administration):
             If the address is unusable, metrics are already served, or the ``metrics`` extra is missing.
         """
         from crescando.cluster.client_metrics import client_families
-        from crescando.nodes.monitor.endpoints import MonitoringServer
+        from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
 
         if self._monitor is None:
             self._monitor = MonitoringServer.embedded(self._loop, self._processes, client_families)
@@ -265,8 +265,8 @@ class Cluster(Administration):
         return url
 
     def _health(self) -> Health:
-        from crescando.nodes.monitor.health import embedded_health
-        from crescando.nodes.monitor.inspection import describe_processes
+        from crescando.cluster.nodes.monitor.health import embedded_health
+        from crescando.cluster.nodes.monitor.inspection import describe_processes
 
         described = self._loop.call(lambda: describe_processes(self._processes, (), (), 0))
         return embedded_health(described, is_durable=self.path is not None)

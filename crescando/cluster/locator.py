@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
+from crescando.cluster.nodes.address_book import AddressBook
+from crescando.cluster.nodes.discovery import NodeClient
 from crescando.common.clock import time
 from crescando.errors import DeadlineError, SessionRefusedError
 from crescando.levels import LEVEL, client_refusal
-from crescando.nodes.address_book import AddressBook
-from crescando.nodes.discovery import NodeClient
 from crescando.roles.protocol.discovery import NODE, NodeStatus, ProcessAddress, node_of
 from crescando.routing.roster import Roster, newest
 from crescando.transport.base import NetworkTransport

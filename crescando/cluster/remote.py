@@ -24,6 +24,10 @@ from crescando.cluster.administration.status import ProcessStatus
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.locator import Locator
+from crescando.cluster.nodes.address_book import AddressBook
+from crescando.cluster.nodes.client_limits import remote_limits
+from crescando.cluster.nodes.credentials import client_credentials
+from crescando.cluster.nodes.discovery import REPLY_S, NodeClient
 from crescando.cluster.served import CERTIFICATE, ServedCredentials, names_directory, served_url
 from crescando.cluster.session.store import Store, checked_atomic
 from crescando.common.clock import time
@@ -45,10 +49,6 @@ from crescando.errors import (
     SpecError,
 )
 from crescando.levels import LEVEL, PREVIOUS_LEVEL
-from crescando.nodes.address_book import AddressBook
-from crescando.nodes.client_limits import remote_limits
-from crescando.nodes.credentials import client_credentials
-from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.single_run import SingleRunClient

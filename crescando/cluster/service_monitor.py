@@ -10,16 +10,16 @@ from typing import Any
 
 from crescando.cluster.client_metrics import ClientFigures, client_families
 from crescando.cluster.embedded import Cluster
+from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
+from crescando.cluster.nodes.monitor.health import Health, client_health
+from crescando.cluster.nodes.monitor.inspection import describe_processes
+from crescando.cluster.nodes.monitor.metrics import Family
 from crescando.cluster.session.store import Session, Store
 from crescando.common.clock import monotonic
 from crescando.common.logs import get_logger
 from crescando.dashboard.server import Dashboard
 from crescando.dashboard.view import Figure, Service
 from crescando.errors import CrescandoError
-from crescando.nodes.monitor.endpoints import MonitoringServer
-from crescando.nodes.monitor.health import Health, client_health
-from crescando.nodes.monitor.inspection import describe_processes
-from crescando.nodes.monitor.metrics import Family
 from crescando.roles.protocol.discovery import NodeStatus
 
 __all__ = ["Family", "Figure", "Service", "ServiceMonitor"]

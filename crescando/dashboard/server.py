@@ -17,11 +17,11 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import urlsplit
 
+from crescando.cluster.nodes.monitor.health import Health
+from crescando.cluster.nodes.monitor.http_server import PLAIN, HttpServer, Response
 from crescando.common.logs import get_logger
 from crescando.dashboard.view import Service, view_of, with_service
 from crescando.errors import CrescandoError
-from crescando.nodes.monitor.health import Health
-from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 
 logger = get_logger(__name__)
 

@@ -7,8 +7,8 @@ from typing import Any, Literal, NamedTuple
 
 from crescando.cluster.administration.plans import describe
 from crescando.cluster.administration.status import changes_of
-from crescando.nodes.monitor.health import Health, NodeHealth
-from crescando.nodes.monitor.statements import being_prepared
+from crescando.cluster.nodes.monitor.health import Health, NodeHealth
+from crescando.cluster.nodes.monitor.statements import being_prepared
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, user_tables
 from crescando.types import RING_MAX

@@ -15,8 +15,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from crescando.cluster.nodes.launch.doctor import CheckResult, check_java
 from crescando.levels import VERSION
-from crescando.nodes.launch.doctor import CheckResult, check_java
 from crescando.spark.interpreter import (
     FIX,
     PROBE_TIMEOUT_S,

@@ -57,7 +57,7 @@ def configure(builder: SparkSession.Builder, *, pushdown: bool | None = None) ->
     >>> spark = crescando.spark.configure(SparkSession.builder).getOrCreate()  # doctest: +SKIP
     """
     # Imported here because it loads the server modules, which workers do not need.
-    from crescando.nodes.launch.doctor import check_java
+    from crescando.cluster.nodes.launch.doctor import check_java
 
     remote = builder._options.get("spark.remote", os.environ.get("SPARK_REMOTE", ""))
     is_remote = str(remote).startswith("sc://")

@@ -19,12 +19,12 @@ from crescando.certificates import Authority
 from crescando.client import agg
 from crescando.client.data.answer import Answer
 from crescando.client.table import Table
+from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.remote import RemoteCluster, connect
 from crescando.cluster.session.store import Session, Store
 from crescando.common.children import python_command
 from crescando.demo.flights import load_flights
 from crescando.errors import ConstraintError, CrescandoError
-from crescando.nodes.clusterfile import read_cluster_file
 
 TIMEOUT_S = 180.0
 

@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks import partitions
 from benchmarks.round_trips import __main__ as round_trips
-from tests.nodes.hosts import why_not
+from tests.cluster.nodes.hosts import why_not
 from tests.scale import full_only
 from tests.system import needs
 

@@ -20,7 +20,7 @@ from benchmarks.peers.lane import Lane, key_of
 from benchmarks.peers.nats import NatsLane
 from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import Load, Trio
-from crescando.nodes.launch.run_directory import is_alive
+from crescando.cluster.nodes.launch.run_directory import is_alive
 from tests.scale import full_only
 
 ROOT = Path(__file__).parents[2]

@@ -17,7 +17,7 @@ from crescando.engine.validate import terms_of
 from crescando.errors import PluginError, StatementError
 from crescando.query.executor import Executor
 from tests.client.test_scalar_functions import N, filled, own_functions, package, store  # noqa: F401
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.thresholds import lowered_thresholds  # noqa: F401
 
 # ruff: noqa: F811

@@ -17,10 +17,10 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.schema import ColumnDef, DataType, TableSchema
+from tests.cluster.nodes.test_reconnect import await_disconnection
 from tests.cluster.stores import standstill
 from tests.composition.durability.sample import Thirds, stage, write_crashed
 from tests.composition.durability.torture import Site
-from tests.nodes.test_reconnect import await_disconnection
 from tests.scale import full_only
 
 ROWS = {"k": [1, 2], "a": [10, 20], "b": [100, 200]}

@@ -9,7 +9,7 @@ import crescando
 from crescando.client.execution import timings
 from crescando.cluster import client_metrics
 from crescando.dashboard.view import Service
-from tests.nodes.scraping import get, scrape
+from tests.cluster.nodes.scraping import get, scrape
 
 RANKED = "SELECT n, rank() OVER (ORDER BY count(*)) FROM t GROUP BY n"
 SECONDS = {

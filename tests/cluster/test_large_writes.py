@@ -14,6 +14,8 @@ from crescando.cli.elastic import _format_statements
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.client.locks.table import LockTable
+from crescando.cluster.nodes.monitor.inspection import describe_processes
+from crescando.cluster.nodes.monitor.statements import being_prepared
 from crescando.engine.preparing import LARGE_ROWS
 from crescando.engine.scan.branches.branch import Branch
 from crescando.engine.scan.branches.survey import Survey
@@ -21,8 +23,6 @@ from crescando.engine.scan.branches.writes import WriteBranch
 from crescando.engine.storage.locator import Locator
 from crescando.errors import ConstraintError, ReadCancelledError, RowsRejectedError
 from crescando.locking.queues import NEW_OBJECTS
-from crescando.nodes.monitor.inspection import describe_processes
-from crescando.nodes.monitor.statements import being_prepared
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import preparations
 from crescando.spec import ClusterSpec

@@ -15,6 +15,8 @@ import crescando
 from crescando import PinnedPart, PinTicket, agg, col
 from crescando.certificates import Authority
 from crescando.cli import elastic
+from crescando.cluster.nodes.clusterfile import NodeEntry
+from crescando.cluster.nodes.monitor.health import Health, NodeHealth
 from crescando.composition.backend import snapshots
 from crescando.errors import (
     DeadlineError,
@@ -25,8 +27,6 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.nodes.clusterfile import NodeEntry
-from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.roles.protocol import pins as pinned_values
 from crescando.roles.protocol.discovery import ProcessState
 from crescando.roles.protocol.pins import KeepPin

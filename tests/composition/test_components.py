@@ -10,12 +10,12 @@ import crescando
 from crescando import registry
 from crescando.cli.clusters import url_of
 from crescando.cli.main import main
+from crescando.cluster.nodes.clusterfile import read_cluster_file
+from crescando.cluster.nodes.server.lifecycle import make_node
 from crescando.consensus import Declaration
 from crescando.consensus.multipaxos.messages import Fetch
 from crescando.engine.kv import KvEngine
 from crescando.errors import PluginError, RemoteProtocolError, SessionRefusedError, SpecError
-from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.server.lifecycle import make_node
 from crescando.roles.protocol import codec as wire
 from crescando.roles.protocol.messages import Ping
 from crescando.routing.rubberband.config import Rubberband

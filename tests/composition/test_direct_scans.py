@@ -18,8 +18,8 @@ from crescando.roles.storage import maintenance
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.scheduler.deferred import Slice
+from tests.cluster.nodes.clusters import until
 from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, scans  # noqa: F401
-from tests.nodes.clusters import until
 from tests.scale import scaled
 
 each_query = pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)

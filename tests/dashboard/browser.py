@@ -9,7 +9,7 @@ import subprocess
 from contextlib import contextmanager, suppress
 from multiprocessing.connection import wait
 
-from tests.nodes.clusters import PATIENCE_S, until
+from tests.cluster.nodes.clusters import PATIENCE_S, until
 
 CHROMIUM = shutil.which("chromium")
 FLAGS = (

@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 import tomlkit
 
-from crescando.nodes.launch.run_directory import RUN_ROOT, find_running, is_alive
-from tests.nodes.clusters import PATIENCE_S, free_ports, until
+from crescando.cluster.nodes.launch.run_directory import RUN_ROOT, find_running, is_alive
+from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.releases import hosts_restart
 
 ADDRESSES = ("127.0.0.2", "127.0.0.3", "127.0.0.4")

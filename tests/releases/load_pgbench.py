@@ -6,7 +6,7 @@ import signal
 import subprocess
 from contextlib import ExitStack
 
-from tests.nodes.clusters import free_ports, listens
+from tests.cluster.nodes.clusters import free_ports, listens
 from tests.releases.load_journal import Operation
 from tests.releases.loads import await_output, background
 from tests.system import find_program

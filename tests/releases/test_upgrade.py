@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.releases.checkouts import TODAY
 from tests.releases.hosts import ADDRESSES, NEW_FORMAT, OLD_FORMAT, running_hosts
 from tests.releases.hosts_installations import PREVIOUS, check_imports, checked_out
@@ -129,8 +129,8 @@ def test_appended_field_changes_the_digest_that_routers_compare(tmp_path, old, n
     program = """if True:
         import sys
         from crescando.routing.store import decode_config
-        from crescando.nodes.clusterfile import read_cluster_file
-        from crescando.nodes.recovery.genesis import founding_genesis
+        from crescando.cluster.nodes.clusterfile import read_cluster_file
+        from crescando.cluster.nodes.recovery.genesis import founding_genesis
         if len(sys.argv) > 1:
             config = bytes.fromhex(sys.argv[1])
         else:

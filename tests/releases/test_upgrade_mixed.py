@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 import crescando
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.releases.checkouts import TODAY
 from tests.releases.hosts import ADDRESSES, NEW_FORMAT, OLD_FORMAT, running_hosts
 from tests.releases.hosts_installations import PREVIOUS, checked_out

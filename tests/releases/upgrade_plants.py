@@ -4,7 +4,7 @@ import os
 import shutil
 import signal
 
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 APPENDED_FIELD = """
 class _EncodedConfig(_EncodedConfig, frozen=True, array_like=True, tag="rubberband/7"):

@@ -14,7 +14,7 @@ from crescando.routing.control import CreateTable, Join, Stage
 from crescando.schema import FOLLOWED, ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec, SuperTiming
 from crescando.types import HIDDEN
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.routing.test_tables import CLIENT, S1, after
 
 N = LARGE_ROWS + 2_000

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.cluster.nodes.monitor.readiness import member_readiness
 from crescando.errors import PluginError, RemoteProtocolError
-from crescando.nodes.monitor.readiness import member_readiness
 from crescando.routing import BaseConfig, Command, Message, Refusal, decode_config, found_config
 from crescando.routing.batch import GROWS
 from crescando.routing.broadcast import Broadcast

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from crescando.cli.main import main
-from tests.nodes.clusters import free_ports
+from tests.cluster.nodes.clusters import free_ports
 from tests.smoke import readme
 from tests.system import needs
 

@@ -11,8 +11,8 @@ import pytest
 from pyspark.sql import SparkSession
 
 from crescando.cli.main import main
+from crescando.cluster.nodes.launch.doctor import CheckResult
 from crescando.errors import SpecError
-from crescando.nodes.launch.doctor import CheckResult
 from crescando.spark import configure, doctor
 from crescando.spark.session import SETTINGS
 from tests.spark.conftest import PATIENCE_S

@@ -11,7 +11,7 @@ import pytest
 
 from benchmarks.launched import Cluster
 from examples.spark_flights import ROOT
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only
 
 

@@ -14,7 +14,7 @@ from crescando.certificates import Authority
 from crescando.errors import JobConflictError, SnapshotExpiredError
 from crescando.spark import declare_tables, extract, files, load, reading, snapshots
 from crescando.spark.pushdown import planner, scan_rule
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only
 from tests.spark.conftest import settings
 from tests.spark.tables import fresh

@@ -1,4 +1,4 @@
-"""Summarise the stored replicas of a cluster for `nodes.recovery.verdict`."""
+"""Summarise the stored replicas of a cluster for `cluster.nodes.recovery.verdict`."""
 
 from __future__ import annotations
 

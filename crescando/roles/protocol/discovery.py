@@ -33,7 +33,7 @@ def node_of(process: str) -> ProcessId:
 
 
 class NodeState(StrEnum):
-    """The states of a node's life cycle; see `crescando.nodes.states`."""
+    """The states of a node's life cycle; see `crescando.cluster.nodes.states`."""
 
     STARTING = "starting"
     RECOVERING = "recovering"
@@ -274,7 +274,7 @@ class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-star
 
 
 class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
-    """How far a node has started; see `crescando.nodes.recovery.startup`.
+    """How far a node has started; see `crescando.cluster.nodes.recovery.startup`.
 
     Attributes
     ----------
@@ -352,7 +352,7 @@ class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-conten
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag="recover"):
-    """An administrator requests one step of a recovery from memory; see `nodes.recovery.participant`."""
+    """An administrator requests one step of a recovery from memory; see `cluster.nodes.recovery.participant`."""
 
     attempt: str
     step: Phase

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import crescando
+from crescando.cluster.nodes.server.systemd import notify
 from crescando.common.logs import get_logger
 from crescando.composition.runtime.interpreter import share_heap
 from crescando.errors import ClosedError, CrescandoError, DiskError, OperationError, StatementError
-from crescando.nodes.server.systemd import notify
 from crescando_postgres.server import Server, new_event_loop
 
 if TYPE_CHECKING:

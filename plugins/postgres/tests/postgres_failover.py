@@ -13,7 +13,7 @@ from postgres_source import SourceServer
 
 from benchmarks.peers.databases.postgres_server import program_folder
 from benchmarks.peers.processes import HOST, free_ports
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 SYNC_VERSION = 17
 

@@ -13,7 +13,7 @@ from crescando_postgres.follow.connection import pgoutput, stream
 from crescando.composition.durability import catalog, recovery
 from crescando.composition.durability.journal import DiskJournal
 from crescando.mirror import Mirror
-from tests.nodes.clusters import PATIENCE_S
+from tests.cluster.nodes.clusters import PATIENCE_S
 
 PRELOADED = [
     "crescando_postgres.__main__",

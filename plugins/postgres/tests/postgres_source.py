@@ -6,7 +6,7 @@ from itertools import count
 
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.system import require
 
 SETTINGS = {

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 
-from tests.nodes import clusters
+from tests.cluster.nodes import clusters
 
 
 def until(condition):

@@ -16,7 +16,7 @@ from postgres_pair import TABLES, WAIT_S, rows
 import crescando
 from crescando.mirror import Mirror
 from crescando.spec import ClusterSpec
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 TOASTED = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 400) n)"

@@ -13,7 +13,7 @@ from postgres_pair import TABLES, WAIT_S, rows
 from postgres_source import SourceServer
 
 from benchmarks.peers.databases.postgres_server import program_folder
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 HOSTILE = '"a""; \\q :x\t\'é\nDROP TABLE keyed; --"'

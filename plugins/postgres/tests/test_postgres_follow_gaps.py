@@ -8,7 +8,7 @@ from crescando_postgres.follow import replication
 from postgres_pair import PARTED, TABLES, UNMERGED, Sessions, rows, warnings_of
 
 from crescando.errors import StatementError
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import quick_cases
 
 VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root = true)"

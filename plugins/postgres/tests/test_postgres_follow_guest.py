@@ -17,7 +17,7 @@ from postgres_pair import TABLES, WAIT_S, served
 
 import crescando
 from crescando.mirror import end_mirror
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 SLOT = "FROM pg_replication_slots WHERE slot_name = 'crescando_p' AND database = current_database()"

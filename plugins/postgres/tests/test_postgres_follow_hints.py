@@ -7,7 +7,7 @@ import pytest
 from crescando_postgres.follow import check, verify
 from postgres_pair import PARTED, TABLES, refusal_of, rows, served, warnings_of
 
-from tests.nodes.clusters import PATIENCE_S, until
+from tests.cluster.nodes.clusters import PATIENCE_S, until
 
 
 def failure(pair, query):

@@ -17,8 +17,8 @@ import pytest
 from postgres_killable import serving
 from postgres_source_workloads import Pgbench, RandomWrites, raw_rows
 
+from tests.cluster.nodes.clusters import PATIENCE_S, until
 from tests.composition.durability.torture import Site
-from tests.nodes.clusters import PATIENCE_S, until
 from tests.scale import full_only, scaled
 
 psycopg = pytest.importorskip("psycopg")

@@ -12,7 +12,7 @@ from crescando_postgres.follow.progress import freshness
 from postgres_pair import TABLES, WAIT_S, Pair, rows, served, warnings_of
 
 import crescando
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 BOUNDED = "SET crescando.max_lag = '1s'"
 

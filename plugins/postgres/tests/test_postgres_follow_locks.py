@@ -13,7 +13,7 @@ from crescando_postgres.follow.progress import tracker
 from postgres_pair import WAIT_S, Pair
 from postgres_source import SourceServer
 
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 TABLES = """

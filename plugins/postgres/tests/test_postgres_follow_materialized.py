@@ -13,7 +13,7 @@ from postgres_pair import PARTED, TABLES, WAIT_S, Pair, rows, served, warnings_o
 
 import crescando
 from crescando.spec import ClusterSpec, StorageLimits
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 TOTALS = f"""{TABLES} CREATE VIEW named AS SELECT id, v FROM t;

@@ -16,7 +16,7 @@ from postgres_killable import serving
 from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
 
 from crescando.mirror import Mirror
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 VIA_ROOT = "ALL TABLES WITH (publish_via_partition_root)"

@@ -4,7 +4,7 @@ import psycopg
 import pytest
 from postgres_pair import PARTED, TABLES, UNMERGED, rows, served
 
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only
 
 

@@ -16,7 +16,7 @@ import crescando
 from crescando.errors import StatementError
 from crescando.mirror import link
 from crescando.spec import ClusterSpec, StorageLimits
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 WIDE = """CREATE TABLE t (id int PRIMARY KEY, a int, b int, c text); INSERT INTO t VALUES (1, 2, 3, 'x');

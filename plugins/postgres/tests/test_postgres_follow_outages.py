@@ -17,7 +17,7 @@ from postgres_pair import WAIT_S, warnings_of
 import crescando
 from crescando.errors import CrescandoError
 from crescando.spec import ClusterSpec, StorageLimits
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.slow

@@ -13,7 +13,7 @@ from postgres_pair import PARTED, UNMERGED, Pair, rows, served
 import crescando
 from crescando.backups.backup import backup, restore
 from crescando.routing.rubberband.config import Rubberband
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import quick_cases, scaled
 
 KEYS = "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE contype IN ('p', 'f') AND conrelid"

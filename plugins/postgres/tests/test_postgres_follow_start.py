@@ -16,7 +16,7 @@ from postgres_source import SourceServer
 from psycopg.conninfo import conninfo_to_dict
 
 import crescando
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 SECRET = "hunter2"
 

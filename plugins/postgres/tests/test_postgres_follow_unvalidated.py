@@ -5,7 +5,7 @@ from crescando_postgres.follow import check
 from postgres_pair import rows
 from test_postgres_follow_bounds import require_version
 
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 NOTES = """CREATE TABLE notes (id int PRIMARY KEY, tenant int);
     INSERT INTO notes SELECT i, nullif(i % 3, 0) FROM generate_series(1, 9) i;"""

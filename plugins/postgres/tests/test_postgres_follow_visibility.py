@@ -8,7 +8,7 @@ from crescando_postgres.follow import replication
 from postgres_pair import PARTED, TABLES, WAIT_S, Pair, rows
 from postgres_source import SourceServer
 
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 SCHEMA = f"""{TABLES} {PARTED}; CREATE TABLE top (LIKE sales INCLUDING ALL);

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes.clusters import free_ports
+from tests.cluster.nodes.clusters import free_ports
 from tests.smoke import readme
 from tests.system import needs
 

@@ -12,8 +12,8 @@ from itertools import pairwise
 import pytest
 from postgres_killable import serving
 
+from tests.cluster.nodes.clusters import PATIENCE_S, until
 from tests.composition.durability.torture import Site
-from tests.nodes.clusters import PATIENCE_S, until
 from tests.scale import quick_cases, scaled
 
 psycopg = pytest.importorskip("psycopg")

@@ -13,8 +13,8 @@ import pytest
 from postgres_killable import serving
 
 from crescando.testing.checks import migrations
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability.torture import Site
-from tests.nodes.clusters import until
 from tests.scale import full_only, scaled
 
 psycopg = pytest.importorskip("psycopg")

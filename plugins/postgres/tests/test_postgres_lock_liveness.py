@@ -9,7 +9,7 @@ from test_postgres_two_servers import pair, servers  # noqa: F401
 from crescando.client.locks import foreign, long_waits
 from crescando.client.locks.table import LockTable
 from crescando.locking.messages import Question, key_of
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 KEYS = {
     "bool": ["true"],

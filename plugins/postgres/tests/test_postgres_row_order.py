@@ -5,8 +5,8 @@ from crescando_postgres import ServerThread
 from crescando_postgres.follow import Follower
 
 import crescando
+from tests.cluster.nodes.clusters import until
 from tests.engine.storage.test_row_order import N_ROWS, create, is_ordered, small_units  # noqa: F401
-from tests.nodes.clusters import until
 
 INSERT = "INSERT INTO t SELECT n * 2654435761 % 4294967296, n FROM generate_series({}, {}) n"
 

@@ -12,8 +12,8 @@ import pytest
 
 from crescando.cli.main import main
 from crescando.common.children import python_command
-from tests.nodes.clusters import PATIENCE_S, free_ports, until
-from tests.nodes.test_growth import write_file
+from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until
+from tests.cluster.nodes.test_growth import write_file
 from tests.scale import full_only
 
 pytestmark = pytest.mark.slow

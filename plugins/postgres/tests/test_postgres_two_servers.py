@@ -13,7 +13,7 @@ from crescando_postgres import ServerThread
 import crescando
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.locks.table import LockTable
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import quick_cover
 
 psycopg = pytest.importorskip("psycopg")

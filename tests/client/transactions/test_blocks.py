@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.client.locks.table import LockTable
 from crescando.errors import DeadlockError, LockNotAvailableError, RowsRejectedError, StatementError
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 ADD = "UPDATE t SET n = n + ? WHERE id = ?"
 

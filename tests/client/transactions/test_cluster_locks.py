@@ -15,7 +15,7 @@ from crescando.errors import ClosedError, ConflictError, DeadlockError, LockNotA
 from crescando.locking import delegation
 from crescando.roles.storage import lock_history
 from crescando.routing.control import Leave
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 LOCK = "SELECT n FROM {} WHERE id = {} FOR UPDATE"
 

@@ -13,7 +13,7 @@ from crescando.client.locks.table import LockTable
 from crescando.client.transactions import starvation
 from crescando.cluster.session import leftovers
 from crescando.errors import DeadlockError
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 
 ADD = "UPDATE t SET n = n + 1 WHERE id = 1"
 

@@ -17,7 +17,7 @@ from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
 from crescando.errors import ClosedError, LockNotAvailableError, OperationError
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only
 
 WAIT_S = 60

@@ -21,7 +21,7 @@ from crescando.client.transactions.runner import StatementRunner
 from crescando.client.transactions.sender import Sender
 from crescando.errors import ConstraintError
 from crescando.query.writes.joined import JoinedWrite
-from tests.nodes.clusters import until
+from tests.cluster.nodes.clusters import until
 from tests.scale import full_only
 
 pytestmark = pytest.mark.real_thresholds

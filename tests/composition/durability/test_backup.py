@@ -21,9 +21,9 @@ from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample
 from tests.composition.durability.torture_backups import back_up_during_ddl
-from tests.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 

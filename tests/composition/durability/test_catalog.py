@@ -14,8 +14,8 @@ from crescando.backups import backup as backups
 from crescando.errors import ConstraintError, SpecError
 from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample, shop
-from tests.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 STORES = Path(__file__).parent / "stores"

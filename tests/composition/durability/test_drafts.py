@@ -15,8 +15,8 @@ from crescando.roles.storage.scheduler.budget import CycleBudget
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.spec import ClusterSpec
 from crescando.testing.checks import migrations
+from tests.cluster.nodes.clusters import until
 from tests.cluster.test_feeds import Mirror
-from tests.nodes.clusters import until
 from tests.routing.test_tables import Digits
 
 

@@ -11,10 +11,10 @@ from crescando.composition.durability.journal import DiskJournal
 from crescando.spec import ClusterSpec, Durability
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.types import ProcessId
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability.sample import stage
 from tests.engine.workbench import Bench
 from tests.engine.workbench import table as declare
-from tests.nodes.clusters import until
 
 
 @pytest.mark.parametrize("engine", ["scan", "kv"])

@@ -9,8 +9,8 @@ import crescando
 from crescando.errors import DiskError, PluginError
 from crescando.registry import select
 from crescando.routing import BaseConfig
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample
-from tests.nodes.clusters import until
 from tests.scale import quick_cases
 
 ROWS = sample.ROWS | {"thirds": [(k,) for k in range(6)]}

@@ -10,12 +10,12 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
+from crescando.cluster.nodes.recovery.remote_disk import serve_file
 from crescando.composition.durability.directory import locked
-from crescando.nodes.recovery.remote_disk import serve_file
 from crescando.roles.protocol.discovery import ReadFile
+from tests.cluster.nodes.clusters import PATIENCE_S, until
+from tests.cluster.nodes.test_recover import crash, diskless
 from tests.composition.durability import shop, torture
-from tests.nodes.clusters import PATIENCE_S, until
-from tests.nodes.test_recover import crash, diskless
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.slow

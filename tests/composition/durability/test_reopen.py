@@ -9,8 +9,8 @@ import pytest
 import crescando
 from crescando.composition.durability.format import VERSION
 from crescando.spec import ClusterSpec, Durability
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample
-from tests.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 
 SHAPES = [{}, {"storages": 3, "replication": 2, "routers": 3}, {"spec": ClusterSpec(storages=2, engine="kv")}]

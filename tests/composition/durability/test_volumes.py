@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
+from crescando.cluster.nodes.clusterfile import read_cluster_file
+from crescando.cluster.nodes.launch.doctor import run_checks
 from crescando.errors import SpecError
-from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.launch.doctor import run_checks
+from tests.cluster.nodes.clusters import until
 from tests.composition.durability.torture_volumes import BATCH, ROOT, Hosts
-from tests.nodes.clusters import until
 from tests.scale import full_only
 
 pytestmark = pytest.mark.slow

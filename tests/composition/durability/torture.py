@@ -24,13 +24,13 @@ from pathlib import Path
 
 import crescando
 from crescando import agg
+from crescando.cluster.nodes.clusterfile import read_cluster_file
+from crescando.cluster.nodes.launch.run_directory import RUN_ROOT, find_running, is_alive
 from crescando.errors import CrescandoError
-from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.launch.run_directory import RUN_ROOT, find_running, is_alive
 from crescando.spec import ClusterSpec, Durability
+from tests.cluster.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 from tests.composition.durability import torture_backups, torture_volumes
 from tests.composition.durability.sample import stage
-from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 
 ROOT = Path(__file__).parents[3]
 COUNTERS, LOAD_ROWS, N_IN_FLIGHT = 16, 500, 8

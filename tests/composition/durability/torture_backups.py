@@ -14,7 +14,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import crescando
-from tests.nodes.clusters import PATIENCE_S, until
+from tests.cluster.nodes.clusters import PATIENCE_S, until
 
 TABLES = 3
 

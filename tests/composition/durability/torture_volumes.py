@@ -17,10 +17,10 @@ from collections import Counter
 from pathlib import Path
 
 import crescando
-from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.credentials import client_credentials
-from crescando.nodes.monitor.health import fetch_health
-from tests.nodes.clusters import PATIENCE_S, until, write_cluster
+from crescando.cluster.nodes.clusterfile import read_cluster_file
+from crescando.cluster.nodes.credentials import client_credentials
+from crescando.cluster.nodes.monitor.health import fetch_health
+from tests.cluster.nodes.clusters import PATIENCE_S, until, write_cluster
 
 ROOT = Path(__file__).parents[3]
 BATCH = 20

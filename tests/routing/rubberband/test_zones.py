@@ -8,9 +8,9 @@ import pytest
 
 from crescando.cluster.administration.plans import plan_for
 from crescando.cluster.administration.requests import ChangeRequest
+from crescando.cluster.nodes.server.handover import handover_moves
 from crescando.common.scopes import merged
 from crescando.errors import PluginError
-from crescando.nodes.server.handover import handover_moves
 from crescando.registry import select
 from crescando.routing.base import Refusal
 from crescando.routing.control import CreateTable, Join, Leave, Ready, Suspect

@@ -1,6 +1,6 @@
 """The README's follower runs as written, except for its port and the database's name."""
 
-from tests.nodes.clusters import free_ports
+from tests.cluster.nodes.clusters import free_ports
 from tests.smoke import readme
 from tests.system import needs
 

@@ -1,0 +1,1 @@
+"""Clusters of real processes, tortured: ``python -m tests.cluster.nodes.torture`` (``make torture``)."""

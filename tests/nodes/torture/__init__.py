@@ -1,1 +1,0 @@
-"""Clusters of real processes, tortured: ``python -m tests.nodes.torture`` (``make torture``)."""

@@ -1,4 +1,0 @@
-"""The torture test across hosts: ``python -m tests.nodes.torture.hosts`` (``make torture-hosts``).
-
-Reading order: fleet, faults, client, registers, verdict, run.
-"""
