@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from crescando.cli.clusters import DEFAULT_FILE, WATCH_S, find_file
-from crescando.dashboard import PORT
+from crescando.cluster.dashboard import PORT
 
 HOST = "127.0.0.1"
 
@@ -43,9 +43,9 @@ def _dashboard(args: argparse.Namespace) -> int:
 @contextmanager
 def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
     """Serve the dashboard of a cluster and yield its URL."""
+    from crescando.cluster.dashboard.server import Dashboard
     from crescando.cluster.nodes.credentials import observer_credentials
     from crescando.cluster.nodes.monitor.health import Health, fetch_health
-    from crescando.dashboard.server import Dashboard
 
     file, folder = find_file(path)
     certificates = folder / file.certificates

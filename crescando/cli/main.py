@@ -32,7 +32,7 @@ from crescando.cli import (
     upgrade,
 )
 from crescando.cli.output import printable
-from crescando.dashboard import PORT
+from crescando.cluster.dashboard import PORT
 from crescando.errors import CrescandoError
 
 QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000

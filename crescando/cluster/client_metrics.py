@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crescando.client.execution import timings
+from crescando.cluster.dashboard.view import Figure, Service
 from crescando.cluster.nodes.monitor.metrics import Family
 from crescando.common.clock import monotonic
-from crescando.dashboard.view import Figure, Service
 
 _EXECUTORS = (
     (timings.LOG, "Log", "read", "reads", "sent to storage"),

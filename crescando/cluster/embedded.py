@@ -20,6 +20,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.cluster.administration.api import Administration
 from crescando.cluster.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.cluster.closing import Claim, close_when_unused, release_if_unused
+from crescando.cluster.dashboard import PORT
 from crescando.cluster.fork_server import leave_fork_server
 from crescando.cluster.local_sessions import LocalSessions
 from crescando.cluster.router_group import RouterGroup
@@ -43,7 +44,6 @@ from crescando.composition.runtime.loop import LoopThread, require_native_thread
 from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.composition.sole_replica import SoleReplica
 from crescando.compute.warming import load_linked
-from crescando.dashboard import PORT
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
@@ -56,10 +56,10 @@ from crescando.types import KeyRange, ProcessId
 
 if TYPE_CHECKING:
     from crescando.cluster.administration.status import ClusterStatus, ProcessStatus
+    from crescando.cluster.dashboard.server import Dashboard
     from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
     from crescando.cluster.nodes.monitor.health import Health
     from crescando.cluster.nodes.server.embedded import EmbeddedServer
-    from crescando.dashboard.server import Dashboard
 
 logger = get_logger(__name__)
 
@@ -254,8 +254,8 @@ class Cluster(Administration):
             If the address is unusable or the dashboard is already served.
         """
         from crescando.cluster.client_metrics import ClientFigures
-        from crescando.dashboard.server import Dashboard
-        from crescando.dashboard.view import Service
+        from crescando.cluster.dashboard.server import Dashboard
+        from crescando.cluster.dashboard.view import Service
 
         if self._dashboard is None:
             figures = ClientFigures()

@@ -9,6 +9,8 @@ from contextlib import suppress
 from typing import Any
 
 from crescando.cluster.client_metrics import ClientFigures, client_families
+from crescando.cluster.dashboard.server import Dashboard
+from crescando.cluster.dashboard.view import Figure, Service
 from crescando.cluster.embedded import Cluster
 from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
 from crescando.cluster.nodes.monitor.health import Health, client_health
@@ -17,8 +19,6 @@ from crescando.cluster.nodes.monitor.metrics import Family
 from crescando.cluster.session.store import Session, Store
 from crescando.common.clock import monotonic
 from crescando.common.logs import get_logger
-from crescando.dashboard.server import Dashboard
-from crescando.dashboard.view import Figure, Service
 from crescando.errors import CrescandoError
 from crescando.roles.protocol.discovery import NodeStatus
 

@@ -8,7 +8,7 @@ import pytest
 import crescando
 from crescando.client.execution import timings
 from crescando.cluster import client_metrics
-from crescando.dashboard.view import Service
+from crescando.cluster.dashboard.view import Service
 from tests.cluster.nodes.scraping import get, scrape
 
 RANKED = "SELECT n, rank() OVER (ORDER BY count(*)) FROM t GROUP BY n"

@@ -12,18 +12,18 @@ import crescando
 from crescando.cli import dashboard as command
 from crescando.cli.elastic import _format_statements
 from crescando.cli.main import main
+from crescando.cluster.dashboard import server
+from crescando.cluster.dashboard.view import view_of
 from crescando.cluster.nodes.monitor.health import embedded_health
-from crescando.dashboard import server
-from crescando.dashboard.view import view_of
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.roles.protocol.branches import PreparationProgress
 from crescando.roles.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId
 from tests.branches import held
+from tests.cluster.dashboard.browser import browse
 from tests.cluster.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.cluster.nodes.scraping import get
-from tests.dashboard.browser import browse
 from tests.scale import full_only
 from tests.system import needs
 

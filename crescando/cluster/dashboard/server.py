@@ -17,10 +17,10 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import urlsplit
 
+from crescando.cluster.dashboard.view import Service, view_of, with_service
 from crescando.cluster.nodes.monitor.health import Health
 from crescando.cluster.nodes.monitor.http_server import PLAIN, HttpServer, Response
 from crescando.common.logs import get_logger
-from crescando.dashboard.view import Service, view_of, with_service
 from crescando.errors import CrescandoError
 
 logger = get_logger(__name__)
@@ -102,7 +102,7 @@ class Dashboard:
         return (
             HTTPStatus.OK,
             f"{content_type}; charset=utf-8",
-            (files("crescando.dashboard") / name).read_bytes(),
+            (files("crescando.cluster.dashboard") / name).read_bytes(),
         )
 
     def _is_allowed(self, header: str) -> bool:
