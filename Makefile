@@ -132,7 +132,7 @@ test-spark-%: $(READY)
 quick: $(READY) ## Run only the unit tests
 	$(PYTEST) -m "not slow and not simulation and not differential and not spark"
 
-OLDEST_TESTS ?= tests/client tests/cli tests/roles/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
+OLDEST_TESTS ?= tests/client tests/tools/cli tests/roles/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
 	tests/compute/kernels tests/compute/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
 	tests/composition/durability/test_reopen.py tests/composition/durability/test_damage.py tests/catalog $(wildcard tests/client/transactions/test_row_*.py)
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency

@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 
-SINGLE_THREADED = ("crescando.cli.", "crescando.testing.")
+SINGLE_THREADED = ("crescando.tools.cli.", "crescando.testing.")
 
 REGISTER_BETWEEN_LINES = """
 import itertools, sys

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 import crescando
-from crescando.cli.main import main
 from crescando.compute.warming import VARIABLE
+from crescando.tools.cli.main import main
 from tests.scale import FULL
 
 ROOT = Path(__file__).parent.parent

@@ -7,8 +7,8 @@ import pytest
 import crescando
 from crescando import ForeignKey
 from crescando.catalog.names import DATABASE_ENTRY, Namespace, resolve_name
-from crescando.cli.interpreter import Interpreter
 from crescando.errors import RefusedError, UnknownTableError
+from crescando.tools.cli.interpreter import Interpreter
 from tests.scale import quick_cases
 
 # The qualifier as it is written, and the prefix of the stored name.

@@ -11,7 +11,6 @@ import pytest
 import crescando
 from crescando import agg, col, create_function, functions, registry
 from crescando.catalog.datatypes.registry import TYPES
-from crescando.cli.main import main
 from crescando.client.transactions.sender import Sender
 from crescando.compute.functions import FUNCTIONS, plugins
 from crescando.compute.functions.registry import FAMILY_OF
@@ -20,6 +19,7 @@ from crescando.compute.statement.functions import OPERATORS
 from crescando.engine.validate import terms_of
 from crescando.errors import ConflictError, CrescandoError, PluginError, ReadFailedError, StatementError
 from crescando.testing.acceptance import launched
+from crescando.tools.cli.main import main
 from tests.thresholds import lowered_thresholds  # noqa: F401
 
 N = 120

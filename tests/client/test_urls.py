@@ -6,8 +6,8 @@ import pytest
 
 import crescando
 from crescando import dbapi
-from crescando.cli.main import main
 from crescando.errors import CrescandoError
+from crescando.tools.cli.main import main
 
 URLS = "s3://backups/monday", Path("ftp://127.0.0.1:1/monday"), "dbfs:/monday", "zip::file:///monday"
 

@@ -11,7 +11,6 @@ import pytest
 
 import crescando
 from crescando import col
-from crescando.cli.elastic import _format_statements
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.commit import fences, passage
 from crescando.client.transactions.drafts import draft
@@ -31,6 +30,7 @@ from crescando.errors import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
+from crescando.tools.cli.elastic import _format_statements
 from tests.cluster.test_large_writes import eventually, statements
 from tests.cluster.test_merges import JOINED, filled, is_tidy, one
 from tests.scale import quick_cases, scaled

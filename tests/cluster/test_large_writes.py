@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.cli.elastic import _format_statements
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.execution.write_sizes import PIPELINED_MAX
 from crescando.client.locks.table import LockTable
@@ -26,6 +25,7 @@ from crescando.locking.queues import NEW_OBJECTS
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import preparations
 from crescando.spec import ClusterSpec
+from crescando.tools.cli.elastic import _format_statements
 from tests.branches import all_large, held
 
 pytestmark = pytest.mark.real_thresholds

@@ -14,7 +14,6 @@ import pytest
 import crescando
 from crescando import PinnedPart, PinTicket, agg, col
 from crescando.certificates import Authority
-from crescando.cli import elastic
 from crescando.cluster.nodes.clusterfile import NodeEntry
 from crescando.cluster.nodes.monitor.health import Health, NodeHealth
 from crescando.composition.backend import snapshots
@@ -31,6 +30,7 @@ from crescando.roles.protocol import pins as pinned_values
 from crescando.roles.protocol.discovery import ProcessState
 from crescando.roles.protocol.pins import KeepPin
 from crescando.roles.storage.bulk import paged_read
+from crescando.tools.cli import elastic
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, with_counters
 

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando import certificates
-from crescando.cli.main import main
 from crescando.errors import CredentialsError, DiskError, SessionRefusedError, SpecError
+from crescando.tools.cli.main import main
 
 
 @pytest.fixture

@@ -8,8 +8,6 @@ import pytest
 
 import crescando
 from crescando import registry
-from crescando.cli.clusters import url_of
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.server.lifecycle import make_node
 from crescando.consensus import Declaration
@@ -22,6 +20,8 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.spec import COMPONENTS, ENGINES, ClusterSpec, SuperTiming
 from crescando.testing.acceptance import check_flights, launched
 from crescando.testing.conformance import BroadcastSubject, check_broadcast
+from crescando.tools.cli.clusters import url_of
+from crescando.tools.cli.main import main
 from crescando.transport.network import StreamTransport
 from crescando.types import ProcessId
 from tests.consensus.sequencer import Append, Sequencer, Stored

@@ -14,7 +14,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
 import crescando
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 from tests.dbapi import old_models
 from tests.dbapi.old_models import CONVERTED, KEY, VALUES, kinds, read, sites, visits
 from tests.releases.checkouts import environment_of

@@ -18,9 +18,9 @@ import pytest
 import crescando
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import free_ports
-from crescando.cli.interpreter import Interpreter
 from crescando.errors import FileError, StatementError
 from crescando.files import logical_types
+from crescando.tools.cli.interpreter import Interpreter
 from tests.files.samples import (
     KINDS,
     N_ROWS,
@@ -427,7 +427,7 @@ def test_planted_narrow_float_is_found(store, tmp_path, monkeypatch):
     def narrow(declared, affinity):
         return {crescando.DataType.FLOAT32: lambda value: True} if declared == "NUMERIC(9,2)" else {}
 
-    monkeypatch.setattr("crescando.cli.sqlite_types._suggested_types", narrow)
+    monkeypatch.setattr("crescando.tools.cli.sqlite_types._suggested_types", narrow)
     found = differences(store, "t", load_sqlite(store, tmp_path, "iterdump", 0))
     assert isinstance(found["money NUMERIC(9,2)"][1], float)
     assert "int64 INTEGER" not in found

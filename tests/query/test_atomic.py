@@ -13,7 +13,6 @@ import sqlalchemy
 
 import crescando
 from crescando import dbapi
-from crescando.cli.main import main
 from crescando.client.transactions.atomic import update_guards as updates
 from crescando.client.transactions.atomic import write
 from crescando.client.transactions.atomic.order import SessionOrder
@@ -27,6 +26,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.roles.storage import certification
+from crescando.tools.cli.main import main
 from tests.scale import full_only, quick_cases, scaled
 
 COLUMNS = {

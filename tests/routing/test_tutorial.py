@@ -8,10 +8,10 @@ import pytest
 
 import crescando
 from crescando import registry
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.errors import PluginError, RefusedError
 from crescando.testing.acceptance import launched
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import until
 
 PAGE = Path(__file__).parents[2] / "docs" / "developers" / "plugins" / "tutorial.md"

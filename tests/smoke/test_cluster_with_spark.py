@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import free_ports
 from tests.smoke import readme
 from tests.system import needs

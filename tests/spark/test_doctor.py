@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from pyspark.sql import SparkSession
 
-from crescando.cli.main import main
 from crescando.cluster.nodes.launch.doctor import CheckResult
 from crescando.errors import SpecError
 from crescando.spark import configure, doctor
 from crescando.spark.session import SETTINGS
+from crescando.tools.cli.main import main
 from tests.spark.conftest import PATIENCE_S
 
 

@@ -15,8 +15,8 @@ from crescando_groups.contract import GroupMulticast
 
 import crescando
 from crescando.certificates import Authority
-from crescando.cli.main import main
 from crescando.errors import CredentialsError, DeadlineError, SessionRefusedError, SpecError
+from crescando.tools.cli.main import main
 from crescando.transport import Endpoint, FileCredentials, NetworkContext, parse_address, tls_transport
 from crescando.types import ProcessId
 

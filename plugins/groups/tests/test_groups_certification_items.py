@@ -9,8 +9,8 @@ from crescando_groups import join, local
 from crescando_groups.certification import PROTOCOLS, FullCertification, GenuineCertification, Items
 from crescando_groups.genuine import Timestamps
 
-from crescando.cli.main import main
 from crescando.errors import ClosedError, ConflictError, DeadlineError, SpecError
+from crescando.tools.cli.main import main
 
 GROUPS = {"eu": ["a", "b"], "us": ["c"]}
 PLACEMENT = {"eu/": "eu", "us/": "us"}

@@ -15,8 +15,8 @@ from test_postgres_activity import OTHERS, Sessions, oracle, sqlstate  # noqa: F
 
 import crescando
 from crescando.certificates import Authority
-from crescando.cli.waits import format_waits
 from crescando.client.locks.table import LockTable
+from crescando.tools.cli.waits import format_waits
 from tests.scale import quick_cases
 
 psycopg = pytest.importorskip("psycopg")

@@ -10,8 +10,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from crescando.cli.main import main
 from crescando.common.children import python_command
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.cluster.nodes.test_growth import write_file
 from tests.scale import full_only

@@ -11,7 +11,7 @@ from postgres_socket import TIMEOUT_S, wait_until
 from test_postgres_command import command, failure, stop
 
 import crescando
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 from tests.system import needs
 
 
@@ -115,7 +115,7 @@ def test_a_backup_under_pgbench_restores_and_balances(served, tmp_path):
 
 INTERRUPTED = """
 import importlib, os, sys
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 
 number, module, owner, method, *arguments = sys.argv[1:]
 def interrupt(*_, **__):

@@ -14,9 +14,9 @@ import pytest
 
 import crescando
 from crescando import Answer, DataType, Interval, col
-from crescando.cli.output import TableLayout
 from crescando.errors import CrescandoError, FileError, TypeMismatchError
 from crescando.testing.conformance import check_engine
+from crescando.tools.cli.output import TableLayout
 from tests.catalog.datatypes.values import BEYOND_ARROW, KINDS, NAMES, fill, schema_of, stored, values_of
 from tests.scale import full_only
 from tests.sql.paths import BOTH_PATHS

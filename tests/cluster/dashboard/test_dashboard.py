@@ -9,9 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando.cli import dashboard as command
-from crescando.cli.elastic import _format_statements
-from crescando.cli.main import main
 from crescando.cluster.dashboard import server
 from crescando.cluster.dashboard.view import view_of
 from crescando.cluster.nodes.monitor.health import embedded_health
@@ -19,6 +16,9 @@ from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.roles.protocol.branches import PreparationProgress
 from crescando.roles.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
+from crescando.tools.cli import dashboard as command
+from crescando.tools.cli.elastic import _format_statements
+from crescando.tools.cli.main import main
 from crescando.types import ProcessId
 from tests.branches import held
 from tests.cluster.dashboard.browser import browse
@@ -229,7 +229,7 @@ def test_the_command_reports_a_cluster_that_is_down(tmp_path, monkeypatch):
 @full_only
 def test_the_demo_keeps_its_dashboard_after_the_report(monkeypatch, capsys):
     views = []
-    monkeypatch.setattr("crescando.cli.main.QUICK_ROWS", 2000)
+    monkeypatch.setattr("crescando.tools.cli.main.QUICK_ROWS", 2000)
     monkeypatch.setattr(
         command,
         "wait_for_interrupt",

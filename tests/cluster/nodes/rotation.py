@@ -19,8 +19,8 @@ from pathlib import Path
 import crescando
 from crescando import col
 from crescando.certificates import Authority, check, node_files
-from crescando.cli.main import main as command
 from crescando.errors import CrescandoError
+from crescando.tools.cli.main import main as command
 from tests.cluster.nodes.clusters import PATIENCE_S, write_cluster
 
 LIFETIME = datetime.timedelta(seconds=50)

@@ -22,11 +22,11 @@ import numpy as np
 
 import crescando
 from crescando import col
-from crescando.cli.main import main as command
 from crescando.client.table import Table
 from crescando.cluster.nodes.launch.run_directory import find_running
 from crescando.errors import OperationError
 from crescando.roles.limits import StorageLimits
+from crescando.tools.cli.main import main as command
 from tests.cluster.nodes.clusters import PATIENCE_S, until, write_cluster
 
 MIB = 1 << 20

@@ -19,10 +19,10 @@ import pytest
 import crescando
 from crescando import col
 from crescando.certificates import Authority
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import ClusterFile
 from crescando.cluster.nodes.launch.run_directory import RunRecord, find_running, is_alive
 from crescando.errors import CredentialsError, DeadlineError, SessionRefusedError, SpecError
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
 from tests.scale import full_only, scaled
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import pytest
 
-from crescando.cli.main import main
 from crescando.errors import FunctionUnavailableError, ReadFailedError, ReadLostError, SnapshotExpiredError
 from crescando.testing.acceptance import launched
+from crescando.tools.cli.main import main
 from tests.client.test_scalar_functions import N, declared, filled, package  # noqa: F401
 from tests.cluster.nodes.clusters import until
 from tests.cluster.nodes.test_slow_link import link  # noqa: F401

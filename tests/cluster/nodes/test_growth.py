@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 
 from crescando.certificates import Authority
-from crescando.cli.clusters import connected
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.credentials import client_credentials
 from crescando.cluster.nodes.launch.additions import add_storage
@@ -20,6 +18,8 @@ from crescando.cluster.nodes.launch.run_directory import find_running, is_alive
 from crescando.cluster.nodes.monitor.health import fetch_health
 from crescando.common.children import python_command
 from crescando.errors import CrescandoError, SpecError
+from crescando.tools.cli.clusters import connected
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.scale import full_only
 

@@ -14,8 +14,6 @@ import msgspec
 import pytest
 
 from crescando.certificates import Authority
-from crescando.cli.clusters import connected
-from crescando.cli.main import main
 from crescando.cluster.nodes import discovery
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.launch import revocation
@@ -31,6 +29,8 @@ from crescando.errors import CrescandoError, SpecError
 from crescando.roles.protocol.discovery import NodeStatus, ProcessState, Vitals
 from crescando.routing.roster import NodeRecord
 from crescando.routing.store import decode_config
+from crescando.tools.cli.clusters import connected
+from crescando.tools.cli.main import main
 from crescando.transport.credentials import FileCredentials
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until, write_cluster
 from tests.scale import full_only

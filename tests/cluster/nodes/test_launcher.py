@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from crescando.cli import clusters
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import ClusterFile
 from crescando.cluster.nodes.launch.launcher import Launcher, _Child, _Restart
 from crescando.cluster.nodes.launch.run_directory import RunRecord, find_running, is_alive
 from crescando.cluster.nodes.server import lifecycle as running
 from crescando.cluster.nodes.server.lifecycle import EXIT_FAILED, EXIT_OK, run_node
 from crescando.process import LEFT
+from crescando.tools.cli import clusters
+from crescando.tools.cli.main import main
 from crescando.types import ProcessId
 from tests.cluster.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 from tests.scale import full_only

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from crescando.certificates import Authority
-from crescando.cli.clusters import connected
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.launch.run_directory import RUN_ROOT, find_running
+from crescando.tools.cli.clusters import connected
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.cluster.nodes.scraping import get, scrape
 from tests.scale import full_only

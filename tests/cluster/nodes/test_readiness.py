@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.launch.rolling import RollingRestart
 from crescando.cluster.nodes.monitor.health import Health, NodeHealth
@@ -24,6 +23,7 @@ from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.keyspace import Contract, Replace
+from crescando.tools.cli.main import main
 from crescando.types import MessageKind, ProcessId
 
 S1, S2, S3 = (ProcessId("storage", f"s{n}", 1) for n in (1, 2, 3))

@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.credentials import client_credentials
 from crescando.cluster.nodes.recovery import coordinator
@@ -21,6 +20,7 @@ from crescando.engine.scan import ScanEngine
 from crescando.errors import CrescandoError
 from crescando.roles.protocol.discovery import Phase
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.tools.cli.main import main
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.cluster.nodes.clusters import listens, until
 from tests.composition.durability.torture import Site

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 import crescando
-from crescando.cli.clusters import url_of
-from crescando.cli.main import main
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.credentials import certificate_for, client_credentials
 from crescando.cluster.nodes.launch.run_directory import find_running
 from crescando.cluster.nodes.monitor.health import fetch_health
 from crescando.cluster.nodes.server.lifecycle import EXIT_DATA_LOST
+from crescando.tools.cli.clusters import url_of
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.scale import full_only
 

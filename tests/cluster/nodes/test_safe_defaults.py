@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import crescando
-from crescando.cli.main import main
 from crescando.spec import ClusterSpec
 from crescando.testing.acceptance import launched
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S
 
 SETTINGS = """

@@ -256,7 +256,7 @@ ELSEWHERE = {
     "plugins/unix/tests/test_unix.py": ("transport", "cluster.transport", "options"),
     "plugins/postgres/tests/test_postgres_command.py": ("CRESCANDO_PASSWORD", "CRESCANDO_READONLY_PASSWORD"),
     "plugins/postgres/tests/test_postgres_follow_start.py": ("CRESCANDO_SOURCE_PASSWORD",),
-    "tests/cli/test_shell.py": ("CRESCANDO_HISTORY",),
+    "tests/tools/cli/test_shell.py": ("CRESCANDO_HISTORY",),
     "tests/composition/test_components.py": ("consensus", "cluster.consensus", "cluster.engine"),
     "tests/composition/durability/test_volumes.py": ("cluster.without",),
     "tests/engine/test_warming.py": ("CRESCANDO_KERNELS", "CRESCANDO_KERNEL_CACHE", "XDG_CACHE_HOME"),

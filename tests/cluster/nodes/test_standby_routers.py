@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.scale import full_only
 

@@ -16,11 +16,11 @@ import pytest
 
 import crescando
 from crescando.backups import backup as backups
-from crescando.cli.main import main
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample
 from tests.composition.durability.torture_backups import back_up_during_ddl
@@ -184,7 +184,7 @@ def killed(function, n_calls, command, directory, db):
     """Run a command in a process that is killed when a function is called again after `n_calls`."""
     program = f"""
 import os, sys
-from crescando.cli.main import main
+from crescando.tools.cli.main import main
 from crescando.client.bulk.load import Load
 from crescando.backups import backup
 original, calls = {function}, iter(range({n_calls}, -1, -1))

@@ -9,10 +9,10 @@ import sys
 import pytest
 
 import crescando
-from crescando.cli.main import main
 from crescando.cluster.nodes.recovery.remote_disk import serve_file
 from crescando.composition.durability.directory import locked
 from crescando.roles.protocol.discovery import ReadFile
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, until
 from tests.cluster.nodes.test_recover import crash, diskless
 from tests.composition.durability import shop, torture

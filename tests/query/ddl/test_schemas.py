@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 import crescando
 from crescando.catalog.names import PUBLIC
-from crescando.cli.main import main
 from crescando.errors import CrescandoError, PostgresError
+from crescando.tools.cli.main import main
 from tests.scale import full_only
 
 SALES = """CREATE SCHEMA sales; CREATE SCHEMA empty; CREATE TYPE sales.state AS ENUM ('open');

@@ -12,7 +12,6 @@ import pytest
 
 import crescando
 from crescando import DataType, dbapi
-from crescando.cli.main import main
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
@@ -22,6 +21,7 @@ from crescando.errors import (
     StatementError,
     TableChangedError,
 )
+from crescando.tools.cli.main import main
 from tests.sql import differential
 from tests.stored_sql import stored_sql
 from tests.system import require

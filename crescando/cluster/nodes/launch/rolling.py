@@ -1,7 +1,7 @@
 """Restart the nodes or hosts of a cluster one at a time, each only while the cluster can tolerate its loss.
 
 Storage nodes go first, then supervisors and routers, the leader last. After each restart the cluster must
-become healthy again, or the run stops. `cli.restart` supplies the means of restarting a node.
+become healthy again, or the run stops. `tools.cli.restart` supplies the means of restarting a node.
 """
 
 from __future__ import annotations
