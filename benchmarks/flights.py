@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet
 
-from crescando.demo.flights import N_FLIGHTS, Flights, load_flights
+from crescando.tools.demo.flights import N_FLIGHTS, Flights, load_flights
 
 ROWS = 20_000_000
 

@@ -17,8 +17,8 @@ from benchmarks.reuse import announce
 from benchmarks.web import data
 from benchmarks.web.clients import RESET, VISITS, Clients, mix, reads_by_key
 from benchmarks.web.server import SERVERS, Server, serving
-from crescando.demo.flights import N_FLIGHTS, load_flights
-from crescando.demo.queries import Query, sample_rows
+from crescando.tools.demo.flights import N_FLIGHTS, load_flights
+from crescando.tools.demo.queries import Query, sample_rows
 
 Sample = list[dict[str, Any]]
 

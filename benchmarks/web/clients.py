@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from benchmarks.web.server import Server
-from crescando.demo.queries import N_KINDS, Query, queries
+from crescando.tools.demo.queries import N_KINDS, Query, queries
 
 WRITE = "UPDATE flights SET visits = visits + 1 WHERE id = ?"
 VISITS = "SELECT id, visits FROM flights WHERE visits <> 0"

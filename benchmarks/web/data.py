@@ -6,8 +6,8 @@ from pathlib import Path
 
 import crescando
 from benchmarks.flights import copies
-from crescando.demo.flights import Flights
-from crescando.demo.queries import FILTERED
+from crescando.tools.demo.flights import Flights
+from crescando.tools.demo.queries import FILTERED
 
 INDEXED = FILTERED[:4]
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from crescando.demo.queries import Query
+from crescando.tools.demo.queries import Query
 
 SERVERS = {
     "uvicorn": "benchmarks.web.app:asgi --fd {fd} --no-access-log --timeout-worker-healthcheck 60",

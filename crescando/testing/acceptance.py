@@ -23,8 +23,8 @@ from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.remote import RemoteCluster, connect
 from crescando.cluster.session.store import Session, Store
 from crescando.common.children import python_command
-from crescando.demo.flights import load_flights
 from crescando.errors import ConstraintError, CrescandoError
+from crescando.tools.demo.flights import load_flights
 
 TIMEOUT_S = 180.0
 

@@ -17,9 +17,9 @@ import crescando
 from crescando import agg
 from crescando.client.data.intake import convert_rows
 from crescando.compute.expressions.python_values import python_values
-from crescando.demo.flights import DATA_FILE, DISTRIBUTION, KEY
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.tools.demo.flights import DATA_FILE, DISTRIBUTION, KEY
 from tests.scale import full_only, quick_cases, quick_cover
 
 

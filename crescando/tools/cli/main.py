@@ -142,12 +142,12 @@ def _positive(text: str) -> int:
 
 
 def _demo(args: argparse.Namespace) -> int:
-    from crescando.demo.comparison import SECONDS, compare, compile_kernels
-    from crescando.demo.comparison_report import print_comparison, print_comparison_heading
-    from crescando.demo.progress import NoProgress, bars, long_wait, spinner
-    from crescando.demo.report import print_drill_heading, print_report
-    from crescando.demo.runner import DemoPlan, open_embedded, run
-    from crescando.demo.statements import TABLE
+    from crescando.tools.demo.comparison import SECONDS, compare, compile_kernels
+    from crescando.tools.demo.comparison_report import print_comparison, print_comparison_heading
+    from crescando.tools.demo.progress import NoProgress, bars, long_wait, spinner
+    from crescando.tools.demo.report import print_drill_heading, print_report
+    from crescando.tools.demo.runner import DemoPlan, open_embedded, run
+    from crescando.tools.demo.statements import TABLE
 
     standard = DemoPlan(seed=args.seed)
     quick: bool = args.quick

@@ -12,7 +12,7 @@ from test_postgres_applications import DBT, Project
 
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
-from crescando.demo.flights import N_FLIGHTS, load_flights
+from crescando.tools.demo.flights import N_FLIGHTS, load_flights
 from tests.scale import scaled
 from tests.system import require
 

@@ -11,14 +11,14 @@ from dataclasses import replace
 import pytest
 
 import crescando
-from crescando.demo import comparison, runner
-from crescando.demo.checker import CheckSummary
-from crescando.demo.comparison_report import Comparison, Measurement
-from crescando.demo.queries import Query
-from crescando.demo.report import DemoReport, Kill
-from crescando.demo.runner import DemoPlan
 from crescando.errors import SpecError
 from crescando.tools.cli.main import _parser, main
+from crescando.tools.demo import comparison, runner
+from crescando.tools.demo.checker import CheckSummary
+from crescando.tools.demo.comparison_report import Comparison, Measurement
+from crescando.tools.demo.queries import Query
+from crescando.tools.demo.report import DemoReport, Kill
+from crescando.tools.demo.runner import DemoPlan
 
 GOOD = DemoReport(
     seed=1,

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from crescando.demo import flights as module
-from crescando.demo.flights import FIELDS, N_FLIGHTS, load_flights
 from crescando.errors import SpecError
+from crescando.tools.demo import flights as module
+from crescando.tools.demo.flights import FIELDS, N_FLIGHTS, load_flights
 from tests.scale import full_only
 
 

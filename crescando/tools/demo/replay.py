@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from crescando.demo.flights import FIELDS, KEY, NAMES, Flights, Row
-from crescando.demo.operations import (
+from crescando.tools.demo.flights import FIELDS, KEY, NAMES, Flights, Row
+from crescando.tools.demo.operations import (
     SELECTED,
     CancelEvening,
     DelayKey,

@@ -1,6 +1,6 @@
 """Check a finished demo run: session order, operation results, ring coverage and replica contents.
 
-Expected values come from the SQLite replay in `crescando.demo.replay`. Violations accumulate in a
+Expected values come from the SQLite replay in `crescando.tools.demo.replay`. Violations accumulate in a
 `CheckSummary`.
 """
 
@@ -15,10 +15,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, cast
 
-from crescando.demo.flights import Row
-from crescando.demo.operations import Key, is_read
-from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
-from crescando.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
+from crescando.tools.demo.flights import Row
+from crescando.tools.demo.operations import Key, is_read
+from crescando.tools.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.tools.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 MESSAGES_MAX = 20

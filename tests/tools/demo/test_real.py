@@ -8,10 +8,10 @@ import pytest
 
 from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.shape import Kind, Operation
-from crescando.demo.progress import NoProgress
-from crescando.demo.runner import DemoPlan, run
 from crescando.engine.base import Cancelled, Results
 from crescando.engine.scan.engine import ScanEngine
+from crescando.tools.demo.progress import NoProgress
+from crescando.tools.demo.runner import DemoPlan, run
 from tests.scale import full_only
 
 PLAN = DemoPlan(seed=11, operations=3_000, agents=4, rows=6_000)

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from crescando.demo.flights import NAMES, Flights, load_flights
-from crescando.demo.operations import (
+from crescando.tools.demo.flights import NAMES, Flights, load_flights
+from crescando.tools.demo.operations import (
     DelayKey,
     Divide,
     Insert,
@@ -18,8 +18,8 @@ from crescando.demo.operations import (
     Upsert,
     is_read,
 )
-from crescando.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
-from crescando.demo.workload import WEIGHTS, FlightWorkload
+from crescando.tools.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
+from crescando.tools.demo.workload import WEIGHTS, FlightWorkload
 
 
 @pytest.fixture(scope="module")

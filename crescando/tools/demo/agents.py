@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando import Session
-from crescando.demo.operations import Operation, is_read
-from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
-from crescando.demo.statements import submit
 from crescando.errors import OperationError, ReadLostError, RowsRejectedError
+from crescando.tools.demo.operations import Operation, is_read
+from crescando.tools.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.tools.demo.statements import submit
 
 WINDOW = 128
 """Maximum operations in flight per agent; large enough for a few agents to fill a shared scan."""

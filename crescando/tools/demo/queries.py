@@ -6,7 +6,7 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from crescando.demo.flights import NAMES, Flights
+from crescando.tools.demo.flights import NAMES, Flights
 
 FILTERED = ("tailnum", "dest", "carrier", "flight", "origin", "month", "day", "hour", "minute", "distance")
 """The columns from which a query draws its equality conditions."""

@@ -2,9 +2,9 @@
 
 from itertools import islice
 
-from crescando.demo import comparison
-from crescando.demo.flights import load_flights
-from crescando.demo.queries import N_KINDS, queries, sample_rows
+from crescando.tools.demo import comparison
+from crescando.tools.demo.flights import load_flights
+from crescando.tools.demo.queries import N_KINDS, queries, sample_rows
 
 
 def test_both_systems_run_every_kind_and_agree():

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from crescando.demo import runner
-from crescando.demo.flights import load_flights
-from crescando.demo.progress import NoProgress
-from crescando.demo.report import DemoReport
-from crescando.demo.runner import DemoPlan, run
-from tests.demo.fake import FakeStore, Faults
+from crescando.tools.demo import runner
+from crescando.tools.demo.flights import load_flights
+from crescando.tools.demo.progress import NoProgress
+from crescando.tools.demo.report import DemoReport
+from crescando.tools.demo.runner import DemoPlan, run
 from tests.scale import quick_cases, scaled
+from tests.tools.demo.fake import FakeStore, Faults
 
 PLAN = DemoPlan(seed=7, operations=1_500, agents=4, rows=4_000)
 

@@ -9,8 +9,8 @@ import random
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 
-from crescando.demo.flights import NAMES, Flights, Row, Value
-from crescando.demo.operations import (
+from crescando.tools.demo.flights import NAMES, Flights, Row, Value
+from crescando.tools.demo.operations import (
     CancelEvening,
     DelayKey,
     DelayTail,

@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import crescando
-from crescando.demo.agents import WINDOW, Agent
-from crescando.demo.checker import (
+from crescando.errors import CrescandoError, InvariantError
+from crescando.tools.demo.agents import WINDOW, Agent
+from crescando.tools.demo.checker import (
     CheckSummary,
     ReplicaCheck,
     ReplicaRows,
@@ -25,14 +26,13 @@ from crescando.demo.checker import (
     check_order,
     check_ring,
 )
-from crescando.demo.flights import Flights, load_flights
-from crescando.demo.progress import ProgressReporter
-from crescando.demo.record import OperationRecord
-from crescando.demo.replay import SqliteReplay
-from crescando.demo.report import IN_FLIGHT_MIN, DemoReport, Kill
-from crescando.demo.statements import TABLE, plain_rows, table_schema, to_columns
-from crescando.demo.workload import FlightWorkload
-from crescando.errors import CrescandoError, InvariantError
+from crescando.tools.demo.flights import Flights, load_flights
+from crescando.tools.demo.progress import ProgressReporter
+from crescando.tools.demo.record import OperationRecord
+from crescando.tools.demo.replay import SqliteReplay
+from crescando.tools.demo.report import IN_FLIGHT_MIN, DemoReport, Kill
+from crescando.tools.demo.statements import TABLE, plain_rows, table_schema, to_columns
+from crescando.tools.demo.workload import FlightWorkload
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
 ROUTERS, STORAGES, SUPERS, REPLICATION = 3, 4, 1, 3

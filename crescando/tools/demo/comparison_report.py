@@ -8,8 +8,8 @@ import sys
 from dataclasses import dataclass
 
 from crescando.compute.warming import VARIABLE
-from crescando.demo.flights import N_FLIGHTS
-from crescando.demo.queries import Query
+from crescando.tools.demo.flights import N_FLIGHTS
+from crescando.tools.demo.queries import Query
 
 
 @dataclass(frozen=True, slots=True)

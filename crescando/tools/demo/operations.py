@@ -1,6 +1,6 @@
 """The demo's operations as plain values, one class per kind.
 
-`crescando.demo.statements` translates them for crescando and `crescando.demo.replay` for SQLite,
+`crescando.tools.demo.statements` translates them for crescando and `crescando.tools.demo.replay` for SQLite,
 independently, so that the two cannot share a mistake. Timestamps are strings, and ``low`` and ``high`` are
 inclusive.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from crescando.demo.flights import Row
+from crescando.tools.demo.flights import Row
 
 Key = tuple[str, str, int]
 """A flight's `time_hour`, carrier and flight number."""

@@ -18,11 +18,11 @@ from typing import Any
 
 import crescando
 from crescando.compute.warming import compiling, progress, warm_kernels
-from crescando.demo.comparison_report import Comparison, Measurement
-from crescando.demo.flights import NAMES, Flights, load_flights
-from crescando.demo.queries import FILTERED, N_KINDS, Query, queries, sample_rows
-from crescando.demo.runner import LOAD_TIMEOUT_S
-from crescando.demo.statements import TABLE, table_schema, to_columns
+from crescando.tools.demo.comparison_report import Comparison, Measurement
+from crescando.tools.demo.flights import NAMES, Flights, load_flights
+from crescando.tools.demo.queries import FILTERED, N_KINDS, Query, queries, sample_rows
+from crescando.tools.demo.runner import LOAD_TIMEOUT_S
+from crescando.tools.demo.statements import TABLE, table_schema, to_columns
 
 CLIENTS = 256
 SECONDS = 3.0

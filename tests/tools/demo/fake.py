@@ -17,10 +17,10 @@ from typing import Any
 
 import numpy as np
 
-from crescando.demo.workload import TIME_FORMAT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError, RowsRejectedError
 from crescando.expressions.expression import Call, ColumnName, Expr, InList, Literal, sql_parts
 from crescando.schema import TableSchema
+from crescando.tools.demo.workload import TIME_FORMAT
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 N_ARCS = 4

@@ -26,8 +26,8 @@ from crescando import (
     col,
     functions,
 )
-from crescando.demo.flights import FIELDS, KEY, NAMES, Flights, Row, Value
-from crescando.demo.operations import (
+from crescando.tools.demo.flights import FIELDS, KEY, NAMES, Flights, Row, Value
+from crescando.tools.demo.operations import (
     SELECTED,
     CancelEvening,
     DelayKey,
@@ -49,7 +49,7 @@ from crescando.demo.operations import (
     Upsert,
     Withdraw,
 )
-from crescando.demo.workload import TIME_FORMAT
+from crescando.tools.demo.workload import TIME_FORMAT
 
 TABLE = "flights"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.demo.checker import (
+from crescando.tools.demo.checker import (
     CheckSummary,
     ReplicaCheck,
     ReplicaRows,
@@ -12,9 +12,9 @@ from crescando.demo.checker import (
     check_order,
     check_ring,
 )
-from crescando.demo.operations import Operation, Purge, ReadTail
-from crescando.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
-from crescando.demo.replay import ExpectedCounts, ExpectedRows
+from crescando.tools.demo.operations import Operation, Purge, ReadTail
+from crescando.tools.demo.record import FailedWrite, NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.tools.demo.replay import ExpectedCounts, ExpectedRows
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 READ: Operation = ReadTail("N1")

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from crescando.demo.checker import CheckSummary
-from crescando.demo.comparison_report import Comparison
-from crescando.demo.record import OperationRecord
+from crescando.tools.demo.checker import CheckSummary
+from crescando.tools.demo.comparison_report import Comparison
+from crescando.tools.demo.record import OperationRecord
 
 IN_FLIGHT_MIN = 100
 """A kill waits until this many operations are in flight; with fewer, the run fails."""
