@@ -51,7 +51,6 @@ from typing import TYPE_CHECKING, Any
 from crescando import errors
 
 if TYPE_CHECKING:
-    from crescando.backups.backup import backup, restore
     from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
     from crescando.catalog.datatypes.intervals import Interval
     from crescando.client import agg
@@ -96,6 +95,7 @@ if TYPE_CHECKING:
         ReferencePartition,
         TableSchema,
     )
+    from crescando.tools.backups.backup import backup, restore
 
 __version__ = "0.9.0.dev0"
 
@@ -180,7 +180,7 @@ _EXPORTS = {
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
     "catalog.datatypes.intervals": "Interval",
-    "backups.backup": "backup restore",
+    "tools.backups.backup": "backup restore",
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",
     "files": "export_file load_file",

@@ -10,7 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
-from crescando.backups.backup import backup, restore
 from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
 from crescando.client.transactions.atomic.guarded import guarded_write
@@ -36,6 +35,7 @@ from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
+from crescando.tools.backups.backup import backup, restore
 from tests.mirror.source import INT, STRING, convert, create, stored, table
 from tests.scale import quick_cases, quick_cover, scaled
 

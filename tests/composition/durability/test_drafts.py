@@ -6,7 +6,6 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
-from crescando.backups.backup import backup, restore
 from crescando.catalog.names import DATABASE_ENTRY, Namespace
 from crescando.catalog.namespaces import new_entry
 from crescando.composition.durability.journal import DiskJournal
@@ -15,6 +14,7 @@ from crescando.roles.storage.scheduler.budget import CycleBudget
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.spec import ClusterSpec
 from crescando.testing.checks import migrations
+from crescando.tools.backups.backup import backup, restore
 from tests.cluster.nodes.clusters import until
 from tests.cluster.test_feeds import Mirror
 from tests.routing.test_tables import Digits

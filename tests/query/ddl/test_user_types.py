@@ -8,9 +8,9 @@ import pytest
 
 import crescando
 from crescando import col
-from crescando.backups.backup import backup, restore
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.errors import CrescandoError, RefusedError
+from crescando.tools.backups.backup import backup, restore
 
 SCHEMA = (
     "CREATE TYPE mood AS ENUM ('sad', 'ok')",

@@ -22,8 +22,6 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.backups.parquet import BackupWriter, portable_column
-from crescando.backups.routing_state import RoutingRestore, with_routing
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import ENTRY_KINDS, RESTORED, ROW_SECURITY, SECURED, marker_of
 from crescando.catalog.sequences import counter_key, sequences_of
@@ -65,6 +63,8 @@ from crescando.roles.protocol.loads import RESTORE_JOB
 from crescando.routing.control import Restore
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, Partition, TableSchema
+from crescando.tools.backups.parquet import BackupWriter, portable_column
+from crescando.tools.backups.routing_state import RoutingRestore, with_routing
 from crescando.types import FULL_RING
 
 _FOLDER = f"{generation_path(1)}/backup"
