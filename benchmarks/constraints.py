@@ -1,7 +1,5 @@
 """Measure batches of inserts with one UNIQUE and one FOREIGN KEY constraint against the same without them."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import time

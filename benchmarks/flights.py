@@ -1,7 +1,5 @@
 """A large table of shuffled copies of the real flights, with a key and a counter."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from pathlib import Path

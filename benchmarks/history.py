@@ -1,7 +1,5 @@
 """Measure reads of one day, one parent key and the latest rows, on a history and one ten times as long."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import time

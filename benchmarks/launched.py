@@ -1,7 +1,5 @@
 """A cluster of processes on loopback, started by ``crescando up`` with mutual TLS."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Load, open, refill and restart a large table, against DuckDB and PostgreSQL with two standbys."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Both servers are processes of their own, durable, on loopback and with default s
 temporary directory; set TMPDIR to measure another disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ The nodes share the machine's cores, so elapsed time would not show the cost. Th
 loopback interface, so nothing else may use it.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import closing

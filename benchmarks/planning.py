@@ -1,7 +1,5 @@
 """The memory, disk space and times of the manual's planning table, for each gigabyte of values."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

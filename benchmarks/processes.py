@@ -3,8 +3,6 @@
 The main process holds the store, so its CPU time limits the rate however many workers there are.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """What every benchmark prints, and how it is asked: one JSON object, a table, and a word of progress."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Measure SQL against the table API, CSV loading against DuckDB, and the memory of a load."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import re

@@ -6,8 +6,6 @@ peer is not installed, the table has another size than the goal is about) is
 neither met nor missed, and says why.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass

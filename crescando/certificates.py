@@ -12,8 +12,6 @@ ability to issue certificates, and the next rotation completes the interrupted s
 Files are written atomically and are readable only by their owner.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import fcntl

@@ -7,8 +7,6 @@ retrying. A `TransportError` concerns connections or credentials.
 All exceptions can be pickled.
 """
 
-from __future__ import annotations
-
 import re
 from difflib import get_close_matches
 from enum import Enum

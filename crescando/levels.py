@@ -14,8 +14,6 @@ cluster level  nodes               clients
 ``docs/developers/contributing.md`` describes how to change a message under these rules.
 """
 
-from __future__ import annotations
-
 VERSION = "0.9.0.dev0"
 
 LEVEL = 12

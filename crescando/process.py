@@ -5,8 +5,6 @@ In each *turn*, the driver calls ``on_*`` for every input, calls ``flush`` once,
 that it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Cluster settings: immutable values that are validated when a `ClusterSpec` is created."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields

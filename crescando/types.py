@@ -3,8 +3,6 @@
 This module imports nothing else from the package.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from typing import Annotated, NamedTuple, NewType
 

@@ -1,7 +1,5 @@
 """Sphinx configuration. The build needs no network."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import MISSING, fields
 from pathlib import Path

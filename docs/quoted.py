@@ -1,7 +1,5 @@
 """The limits and thresholds that the reference quotes. A page writes each as ``{{ name }}``."""
 
-from __future__ import annotations
-
 from crescando_postgres.session import settings, statements, transactions
 
 from crescando import schema

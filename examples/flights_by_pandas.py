@@ -4,8 +4,6 @@ It uses neither Spark nor crescando. Live updates are replayed up to the highest
 in the extract, which identifies the extract's snapshot.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

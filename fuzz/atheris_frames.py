@@ -5,8 +5,6 @@ else of crescando needs it. A folder that is empty is filled with a seed of ever
 message first.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -5,8 +5,6 @@ a memory leak. The real receive path runs without a socket. A run is determined 
 reports the seed, the frame number and the frame's bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

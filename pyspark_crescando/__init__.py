@@ -4,8 +4,6 @@ These classes adapt `crescando.spark` to Spark's interfaces. Spark pickles them 
 processes, so they hold options, columns and predicates, but never connections.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, replace

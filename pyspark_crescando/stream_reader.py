@@ -1,7 +1,5 @@
 """Adapts `ChangeStream` to the streaming source interface of Spark 4.2 and later."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any

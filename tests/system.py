@@ -1,7 +1,5 @@
 """What tests need from the operating system. A test that lacks it is skipped with the Debian package."""
 
-from __future__ import annotations
-
 import shutil
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Check the manual: examples run (each page in one interpreter), and links and source paths exist."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

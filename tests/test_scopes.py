@@ -1,7 +1,5 @@
 """Arithmetic of ring ranges, against sets of positions."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Build the pure wheels, and a platform wheel with linked kernels for this interpreter and architecture."""
 
-from __future__ import annotations
-
 import argparse
 import importlib.metadata
 import os

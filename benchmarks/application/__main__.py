@@ -1,7 +1,5 @@
 """Run every system in a process of its own, verify that their answers are equal, and print the ratios."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Run workloads on one system and print the results as JSON: ``python -m benchmarks.application.systems``."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

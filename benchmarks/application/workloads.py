@@ -1,7 +1,5 @@
 """The flights, and seeded sequences of calls that every system executes in the same order."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import zipfile

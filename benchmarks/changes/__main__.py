@@ -1,7 +1,5 @@
 """Time large changes of the flights against PostgreSQL and DuckDB, and plot another client's latency."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Mapping, Sequence

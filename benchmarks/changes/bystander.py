@@ -1,7 +1,5 @@
 """Another client, which updates single rows. It has its own process, and so its own interpreter lock."""
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable, Iterator, Sequence

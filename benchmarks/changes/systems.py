@@ -1,7 +1,5 @@
 """The systems that change the flights. All are durable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial

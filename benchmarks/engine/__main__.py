@@ -5,8 +5,6 @@ Each system uses its fastest method. Systems alternate in one process and must r
 Prints a JSON object with the keys reads, mixed, updates, bandwidth and memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -6,8 +6,6 @@ warm-up and not counted. What a side answers is compared outside the time that
 is measured, on every batch.
 """
 
-from __future__ import annotations
-
 import gc
 import hashlib
 import statistics

@@ -6,8 +6,6 @@ two threads one engine scans its rows in two parts at once, as a storage process
 does that is given two threads; its answers are whole, as with one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

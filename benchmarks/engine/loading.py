@@ -6,8 +6,6 @@ load and without the Arrow table, less those before either. The engine's own
 account stands beside it. Run as a program, this module is that process.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import gc

@@ -1,7 +1,5 @@
 """How much is measured, and what the measures share: one table, its engines, its rivals."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import dataclass
 from typing import Any, TypeVar

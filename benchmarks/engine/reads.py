@@ -4,8 +4,6 @@ Both sides take Python values and return Arrow tables of decoded strings, which 
 The better of our one and two threads counts.
 """
 
-from __future__ import annotations
-
 from benchmarks.engine.contest import arrow_checksum, contest, fastest
 from benchmarks.engine.plan import Stock
 from benchmarks.peers.databases.polars import Polars

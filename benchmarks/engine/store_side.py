@@ -5,8 +5,6 @@ goes the whole way: checked, ordered by the router, executed by the storage
 process, answered to its handle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Any

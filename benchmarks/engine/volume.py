@@ -5,8 +5,6 @@ are arrays. The speed of memory is measured in
 the same run, on one core, by a sum over more values than any cache holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -6,8 +6,6 @@ reads among updates, which keep theirs, if that makes it faster; then the column
 written is compared only with those who do so too. Goals say which side does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The figures of FP00, SC09 and PE02, measured on the plug-ins' cores in virtual time."""
 
-from __future__ import annotations
-
 import argparse
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Delays and packets between groups for one isolated message (SC09 Tables 3.1, 4.1 and 4.2)."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

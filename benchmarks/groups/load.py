@@ -1,7 +1,5 @@
 """Atomic multicast under closed-loop load between sites (SC09 Figures 5.3 to 5.6)."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from pathlib import Path

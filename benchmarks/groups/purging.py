@@ -4,8 +4,6 @@ Three members run the real cores in virtual time. One sends a message 10 ms afte
 admitted, and another is the slow reader. A share of the messages overwrites one of a few items.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from functools import partial

@@ -5,8 +5,6 @@ heartbeats, which also carry the commit watermark, are excluded. Steps are the l
 to learning, divided by the delay between sites.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ latency lasts from submission until the last replica commits, and is the worst o
 origins. For local steps every message takes one delay; for D only those between groups do.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

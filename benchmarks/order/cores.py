@@ -7,8 +7,6 @@ is a put of one key: an 8-byte key, then the value; its ring position is the key
 itself, since keys are drawn evenly from all of 64 bits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from array import array

@@ -1,7 +1,5 @@
 """The event loop that every process of a benchmark uses: the product's own choice."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Three routers and three destinations as processes on loopback, with one client in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

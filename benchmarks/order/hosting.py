@@ -1,7 +1,5 @@
 """Assembles the ordering layer and runs its cores in an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """A closed loop of puts under unique keys, timed in the same way as the peers' loops."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

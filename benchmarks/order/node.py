@@ -5,8 +5,6 @@ speaks one JSON line at a time on standard input, and gets one line back for
 each; the process ends when that input ends. The first argument says what to be.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Repeat the experiments of the Crescando/RB paper with real processes, and draw their plots."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

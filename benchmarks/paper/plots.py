@@ -1,7 +1,5 @@
 """One image for each experiment."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes, reads and ranges by the number of nodes (RB13 §7.3 to §7.5), on one cluster that grows."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The use case of RB13 §2: conjunctions of predicates on tickets, with the rows that each must match."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count, cycle
 from random import Random

@@ -1,7 +1,5 @@
 """The systems of the use case. All are durable, and their reads see earlier writes."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """Rate and latency over time, while a cluster grows, suffers failures and shrinks (RB13 §7.6 to §7.8)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

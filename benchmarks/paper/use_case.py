@@ -1,7 +1,5 @@
 """Rate and p99 of the use case, by the number of clients and by the share that no index serves."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """The table and the operations of RB13 §7.2 to §7.5. Each result is checked against the loaded rows."""
 
-from __future__ import annotations
-
 import random
 import time
 from datetime import date, timedelta

@@ -3,8 +3,6 @@
 Rules of the file: `benchmarks.order` knows this module and nothing below it.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from benchmarks.peers.etcd import Etcd

@@ -4,8 +4,6 @@ Rules of the file: the messages Put and Txn as protocol buffers, written by hand
 everything that is not measured goes through etcd's own JSON gateway.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import urllib.request

@@ -6,8 +6,6 @@ message and then trailers; one that failed sends trailers only. The peer's flow
 control is obeyed, our own is opened wide at the start.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from collections import deque

@@ -6,8 +6,6 @@ counted and not built into objects, so that the peer and not its client is
 measured. What happens next is the listener's business (`load.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from abc import ABC, abstractmethod

@@ -8,8 +8,6 @@ SIGKILL; a signal to the children "when the parent dies" would not do, since
 Linux sends that when the *thread* that started them ends.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -4,8 +4,6 @@ Rules of the file: a child that dies or falls silent is an error that shows the
 last of what it printed; it is ended by whoever started it.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import subprocess

@@ -4,8 +4,6 @@ Rules of the file: no protocol is known here. One event loop, one thread; the
 clock is the monotonic one, which processes of one machine share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

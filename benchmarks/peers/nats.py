@@ -6,8 +6,6 @@ subject; a write is a publication that its stream's leader acknowledges when a
 quorum holds it.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

@@ -6,8 +6,6 @@ the benchmark dies before that, its leash (`leash.py`) does the rest. Servers ar
 killed, not asked: they keep nothing that is worth saving.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -5,8 +5,6 @@ found applied afterwards; a run whose two counts differ raises instead of giving
 a result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

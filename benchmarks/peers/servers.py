@@ -4,8 +4,6 @@ Rules of the file: no protocol is known here. Clients connect to the leader, whi
 saves every peer a hop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from abc import abstractmethod

@@ -5,8 +5,6 @@ comparison fair is done here, the same for all: a warm-up of its own, a closed
 loop, and reading back from every member before a figure is given.
 """
 
-from __future__ import annotations
-
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

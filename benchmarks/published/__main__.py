@@ -1,7 +1,5 @@
 """Repeat the benchmarks whose figures are published, and update the results file and the pages."""
 
-from __future__ import annotations
-
 import argparse
 
 from benchmarks.published import pages, runs

@@ -3,8 +3,6 @@
 An integer is a count, and is published exactly.
 """
 
-from __future__ import annotations
-
 import re
 from statistics import median
 from typing import Any

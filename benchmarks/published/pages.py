@@ -1,7 +1,5 @@
 """Write figures into the passages of a page. ``passages.toml`` describes their notation."""
 
-from __future__ import annotations
-
 import math
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """The commands whose figures are published, and the file that keeps their results."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -4,8 +4,6 @@ Every host and the client are equally far from each other. Both systems are dura
 only when another host has it. The hosts are those of the tests of failures.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Time the operations on one server, and print their medians as JSON. It runs on the client's host."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

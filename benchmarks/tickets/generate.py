@@ -5,8 +5,6 @@ record locator (``rloc``) and 3.5 tickets on average, lying anywhere; long texts
 distinct, as they are in bookings; a few columns have NULL. Money is in cents.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ Rules of the file: texts are written into matrices of bytes, or picked from
 short lists by code; the same numbers give the same texts on every machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from typing import Any

@@ -4,8 +4,6 @@ Rules of the file: constants are drawn from the rows themselves, so that every
 operation meets about as many rows as the next; each trial has a batch of its own.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

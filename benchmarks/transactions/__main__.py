@@ -3,8 +3,6 @@
 All files are in the temporary directory; set TMPDIR to measure another disk.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from benchmarks.kernels import wait_for_kernels

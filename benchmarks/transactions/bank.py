@@ -1,7 +1,5 @@
 """The accounts table, the size of a run, and helper processes."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

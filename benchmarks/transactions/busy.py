@@ -1,7 +1,5 @@
 """Reports and a queue consumer, alone and while another thread writes to their table without pausing."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import threading

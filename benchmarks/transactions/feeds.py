@@ -1,7 +1,5 @@
 """What subscriptions cost writers, and the memory that a stopped reader holds."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Durable, serializable transfers. One driver runs the same statements on crescando and PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

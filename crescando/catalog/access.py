@@ -4,8 +4,6 @@ A list pairs roles with the letters of their privileges, as PostgreSQL's ``aclit
 `TableSchema.acls` is `OWN`, ``("sequence", column)``, or a `defaults_key`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ They are immutable parts of a `TableSchema` and refer to tables and columns by n
 when either is renamed. `crescando.client.integrity` enforces the constraints.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Literal

@@ -1,7 +1,5 @@
 """Compare successive versions of a catalog's lists, which share most of their objects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import compress, count
 from operator import is_not

@@ -1,7 +1,5 @@
 """The names of the hidden tables and columns in which a transaction keeps data for its uncommitted DDL."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.schema import ColumnDef, TableSchema

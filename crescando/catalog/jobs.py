@@ -4,8 +4,6 @@ A job commits each epoch once, whatever a second load contains. These records de
 skipped as a repeat or refused. Applying it is never safe, because a rerun can produce different rows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The constraints that a bulk load can violate. The client validates them, under locks that routers check."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ A stored name is the `Namespace.prefix` followed by the object's local name: ``o
 `resolve_name` maps a name that an application passes as a string to its stored name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Container
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The catalog entries of databases and schemas, and the catalog's rules for the objects in them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A *template* is PostgreSQL's SQL in which each name that can change is a `Mentio
 never executed. It is found by the stored SQL that it stands for, and so cannot outlive that.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ They belong to a table's lock, and end with it. Each is the strictest form of a 
 satisfies them has the same effect whether the change succeeds or fails. Any other write awaits the outcome.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Check, Constraint, ForeignKey, Unique, quoted

@@ -4,8 +4,6 @@ Every DDL message ends in `linked`, so a referenced table always lists the forei
 Clients call the same functions to check a change before they read any rows for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Maintains what an entry records only for reflection: its `comments` and its `originals`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

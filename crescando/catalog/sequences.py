@@ -6,8 +6,6 @@ sequence by its stored name, as in ``nextval('sales.numbers')``. The column of a
 while a table's column owns it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import count

@@ -1,7 +1,5 @@
 """The functions of a source, which the entry of its mirror records as one of its `options`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 

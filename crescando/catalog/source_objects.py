@@ -3,8 +3,6 @@
 The names of types are in PostgreSQL's dialect, and qualified unless they are built in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Literal

@@ -3,8 +3,6 @@
 A *cause* is a string of the form ``problem; fix``. Its fix also becomes the hint of the error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.catalog.names import DATABASE, GENERATED_VIEW, OWNER_RESTRICTED, ROW_SECURITY

@@ -1,7 +1,5 @@
 """What the catalog records about the databases that mirrors follow."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A column holds a copy of its type's definition, so a table's schema is all that 
 keeps the copies equal to the type's own entry; see `TableSchema.defined_type`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -5,8 +5,6 @@ and all other aggregates are NULL. Integer sums are exact and fail if they overf
 averages of floats are rounded only once.
 """
 
-from __future__ import annotations
-
 from crescando.expressions.binder.arguments import ExpressionLike, expression_of
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.expression import ColumnName

@@ -1,7 +1,5 @@
 """Find the rows of a table that match a batch of keys, in one scan and without an index."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ constants. If a call is uncacheable or invalid, it is bound as written, so that 
 values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

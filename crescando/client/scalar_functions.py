@@ -1,7 +1,5 @@
 """Declares scalar functions: `create_function` for an application, `ScalarFunction` for a package."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import weakref

@@ -4,8 +4,6 @@ Methods submit through `prepared.submit_once` or `execution.inserts`, and valida
 After a schema error, most refresh the catalog and retry once; ``_nowait`` reads only start the refresh.
 """
 
-from __future__ import annotations
-
 from asyncio import _get_running_loop
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import suppress

@@ -5,8 +5,6 @@ rejected because that message cannot pause for the client. If a schema has chang
 applied, and the whole write batch is rebound and resent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar

@@ -1,7 +1,5 @@
 """Present the `timings` of this process's clients as Prometheus metrics and dashboard figures."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crescando.client.execution import timings

@@ -1,7 +1,5 @@
 """Close the stores that the program has not closed: when nothing refers to them, or when it exits."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Open a data directory for a command, which must not exclude the programs that share it."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ opens would be unusable in the workers, and the idle server would keep its direc
 therefore replaced by one that imports nothing, so that each worker opens its own store, as under ``spawn``.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import sys

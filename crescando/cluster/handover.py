@@ -9,8 +9,6 @@ No write depends on this agreement, since the successor reports what was logged 
 spares the work that a restart would end: loads, DDL, snapshots and advisory locks.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from enum import IntEnum

@@ -3,8 +3,6 @@
 The store's threads refer to this object and not to the `Cluster`, which can therefore become garbage.
 """
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 

@@ -4,8 +4,6 @@ A node moves only as a new incarnation or with a restart of the cluster. The add
 again when a session meets an unknown incarnation, and when it has lost the routers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

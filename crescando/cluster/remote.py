@@ -4,8 +4,6 @@ Client processes run in one local background thread and reach the cluster over m
 transport differs from an embedded store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ A change is proposed to the leader and decided by consensus (`consensus.membersh
 until it has taken effect.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

@@ -10,8 +10,6 @@ Invariants:
 - Clients never probe the store's own lock, which could make a starting store fail.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Monitoring for a program in front of a store: HTTP endpoints, the dashboard and a log of outages."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError

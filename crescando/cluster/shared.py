@@ -6,8 +6,6 @@ to find the directory free opens it. All sessions then rejoin as after the resta
 what the log lacks (`composition.durability.receipts`).
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

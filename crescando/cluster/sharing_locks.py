@@ -8,8 +8,6 @@
 - The holder locks the file with its URL (see `served`), and publishes its `handover.Phase` beside it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

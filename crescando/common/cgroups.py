@@ -1,7 +1,5 @@
 """Read the limits that a container or service manager has set for this process."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

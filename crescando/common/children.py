@@ -5,8 +5,6 @@ run. The child executes this file as a script instead. The script loads the pare
 by location, so an uninstalled checkout works without adding its folder to the path.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import runpy
 import sys

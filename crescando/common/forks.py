@@ -3,8 +3,6 @@
 An object saves `process_mark` when it is created. It belongs to a parent process once ``MARK[0]`` differs.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -4,8 +4,6 @@ A handler may be slow, write to a store, or wait for its lock while another thre
 threads therefore queue their records for a thread that exists only while there are any.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

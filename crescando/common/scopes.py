@@ -4,8 +4,6 @@ Ranges are closed intervals. Within an argument or result they are disjoint and 
 argument of `merged`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 

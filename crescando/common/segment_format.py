@@ -4,8 +4,6 @@ It is part of the disk format, so the rules of `composition.durability.format` a
 refers to their *buffers* by index. The manual's page on the disk format specifies the buffers' bytes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

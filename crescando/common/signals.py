@@ -5,8 +5,6 @@ work before that returns. The entry points of the store detect this from the sta
 garbage collector, so the interrupted code needs no bookkeeping.
 """
 
-from __future__ import annotations
-
 import _thread
 import inspect
 import os

@@ -5,8 +5,6 @@ release it only every few milliseconds. The store's loop and scans need it many 
 would starve.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Decoding of files that must be UTF-8, such as SQL scripts."""
 
-from __future__ import annotations
-
 import re
 
 from crescando.errors import SpecError

@@ -4,8 +4,6 @@ Silence is no evidence against a peer while the observer itself is paused, or wh
 an outage. A detector therefore checks at the times of a `CheckTimer`, and discounts the pauses that it shows.
 """
 
-from __future__ import annotations
-
 RECOVERY_S_MAX = 30.0
 """The transport's default idle timeout, after which a silent connection is replaced."""
 

@@ -4,8 +4,6 @@
 `hosting` runs the cores.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Assemble a cluster that resumes from stored data, for an embedded store (`LocalStore`) or for nodes."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

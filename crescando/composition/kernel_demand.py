@@ -4,8 +4,6 @@ Linked kernels load at once. Others are compiled, or loaded by numba, only when 
 the memory.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from crescando.composition.hosting import Processes

@@ -4,8 +4,6 @@ It is about half of what is available, because a column exists twice while it is
 fraction of the limit, the *watermark*, writes that add data are refused. `hosting` keeps the limits current.
 """
 
-from __future__ import annotations
-
 from crescando.client.memory import host_memory
 from crescando.client.memory.pool import POOL
 from crescando.roles.storage.scheduler.backpressure import MemoryGauge

@@ -1,7 +1,5 @@
 """Resolve the process names that users pass to administrative commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.errors import SpecError, nearest_name

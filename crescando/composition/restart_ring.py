@@ -8,8 +8,6 @@ Invariants:
 - A node that holds rows keeps a position, unless the setting has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -11,8 +11,6 @@ later cycle that has left nothing queued. Any other read that finds the replica 
 Benchmarks for the thresholds: ``bench-oltp``, ``bench-dashboards`` and ``bench-tenants``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 

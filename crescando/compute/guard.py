@@ -7,8 +7,6 @@ that much free. While an expression is evaluated, a claim can also make `express
 Storage applies writes without a guard, because every replica must reach the same result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol

@@ -4,8 +4,6 @@
 I/O: its inputs are messages, connection events and the time, and the owning router collects its outputs.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec

@@ -9,8 +9,6 @@ Invariants (Lamport, Malkhi, Zhou 2010, R-alpha):
   must rejoin with a higher incarnation.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

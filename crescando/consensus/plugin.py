@@ -4,8 +4,6 @@ A plug-in need only implement `BasicBroadcast`. An adapter supplies defaults for
 `AtomicBroadcast`; requests that need a missing capability are refused.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

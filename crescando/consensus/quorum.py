@@ -1,7 +1,5 @@
 """Router memberships and majority quorums."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

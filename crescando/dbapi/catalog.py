@@ -1,7 +1,5 @@
 """The tables that a connection sees, by the names that SQLAlchemy has for them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,8 +1,6 @@
 """SQLAlchemy's types: their names in SQL, the conversion of their values, and their reflection."""
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import Decimal

@@ -1,8 +1,6 @@
 """Render SQLAlchemy's queries and writes. This has only the differences from its PostgreSQL compiler."""
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import ARRAY, String

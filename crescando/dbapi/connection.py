@@ -1,7 +1,5 @@
 """Connections and cursors. A connection owns a subsession of a store that others may share."""
 
-from __future__ import annotations
-
 import os
 import threading
 import weakref

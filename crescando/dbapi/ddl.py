@@ -1,8 +1,6 @@
 """Render SQLAlchemy's DDL, with each constraint either enforced or only recorded."""
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 import warnings
 from typing import Any
 

@@ -1,8 +1,6 @@
 """The SQLAlchemy dialect: URLs, connections and execution."""
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

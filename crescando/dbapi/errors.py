@@ -1,7 +1,5 @@
 """The exceptions of PEP 249, and the translation of the store's errors into them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

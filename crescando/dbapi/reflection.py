@@ -1,8 +1,6 @@
 """SQLAlchemy's reflection, answered from the catalog."""
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -4,8 +4,6 @@
 options. A plain ``:memory:`` database is never shared, and a forked child opens its own stores.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from inspect import signature

@@ -1,7 +1,5 @@
 """Converts the pages of a large result to rows, a few thousand at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """The type objects and value constructors of PEP 249."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes import BY_CLASS, TYPES
 from crescando.common.dates import dt
 from crescando.schema import DataType

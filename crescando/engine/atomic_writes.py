@@ -5,8 +5,6 @@ step `ATOMIC`. A failed one reports its rejected rows, and no affected ones. Any
 tried, so that its storage process can learn or vote whether to execute it; see `roles.storage.speculation`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple, Protocol, TypeGuard
 

@@ -5,8 +5,6 @@ its claims and checks. If they exceed the budget, the caller repeats the work in
 thread. It must therefore have no effects, and schedule no callback, which would inherit the guard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 

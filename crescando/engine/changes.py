@@ -4,8 +4,6 @@ An engine that implements `ChangeCapture` records `Events` while it executes. Th
 and keeps them in the table's *change log*, from which it serves subscribers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -8,8 +8,6 @@ A *marker* is the first byte of a MessagePack value. Out-of-bounds reads are alw
 begin inside its payload, and the last value must end exactly where the payload does.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

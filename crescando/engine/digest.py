@@ -5,8 +5,6 @@ canonical words (one zero, one NaN, strings by content), and the hashes are summ
 Unlike XOR, a sum does not cancel duplicate rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Find the parts of an expression that can fail on some value. The analysis is conservative."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL

@@ -1,7 +1,5 @@
 """Validate an untrusted `JoinShape`, and derive what its programs need. Engines cache the plan."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rules that move the tests of a join. None lets an expression that can fail meet additional rows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -12,8 +12,6 @@ Invariants:
 - An engine without key ranges has no records; it copies them with the first range that it receives.
 """
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence

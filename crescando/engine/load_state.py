@@ -4,8 +4,6 @@
 same decision. Checks raise `LoadRefused`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

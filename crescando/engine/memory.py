@@ -5,8 +5,6 @@ starts again. Waiting queries thus hold nothing, and cannot block each other. Th
 *claimed* instead, where they are built; see `engine.guard`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 UNRESERVED_BYTES = 1 << 20

@@ -7,8 +7,6 @@ A row's size depends only on its values, so whether a read exceeds its cap does 
 storage layout or on the other reads in its scan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

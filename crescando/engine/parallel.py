@@ -4,8 +4,6 @@ Tasks submitted together must not wait for one another or modify what another re
 in task order, so scheduling affects only speed. `composition.runtime.scan_threads` supplies the thread pool.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 

@@ -3,8 +3,6 @@
 Such a read splits its key range into sub-ranges of equal width and returns its rows in sub-range order.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.compute.statement.shape import Kind, Shape

@@ -8,8 +8,6 @@ skipped: it compares a column with constants and so cannot raise an error, and i
 predicate to match the row or raise an error on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ A sample has rows from all over a table, and the latest ones. A *thorough* sampl
 whole table to add the rows that chance would miss: those with a rare key, a rare position or an extreme key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The optional interface of an engine that prepares large writes on *branches*; see `scan.branches`."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, Protocol, TypeGuard
 
 import msgspec

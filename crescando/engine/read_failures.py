@@ -1,7 +1,5 @@
 """The error of a read that has failed on a stored row."""
 
-from __future__ import annotations
-
 from crescando.compute.functions.plugins import has_call
 from crescando.compute.statement.row_errors import read_failed
 from crescando.compute.statement.shape import Shape

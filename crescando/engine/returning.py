@@ -8,8 +8,6 @@ Invariants:
 - Rows are kept per key range, like the counts, so the replica that reports a range also reports its rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

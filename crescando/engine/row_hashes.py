@@ -4,8 +4,6 @@ A hash depends only on the values, not on their encoding. It distinguishes all t
 zeros. Sums of hashes are independent of the row order, and each comparison has another seed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ They come from a range snapshot. Without that capability, no rows ever move, so 
 that it passes on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import numpy as np

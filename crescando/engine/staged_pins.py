@@ -1,7 +1,5 @@
 """The table as which a pin shows the staged rows of a bulk load, so that its driver can validate them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from crescando.compute.columns.system_columns import STAGED_ATTEMPT, STAGED_ROW

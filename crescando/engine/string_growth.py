@@ -1,7 +1,5 @@
 """Measure the strings that an update would add, with reads that any engine can execute."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any

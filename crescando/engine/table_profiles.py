@@ -1,7 +1,5 @@
 """Estimate the rows that a predicate matches, from what the storage processes report of a long table."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from operator import attrgetter

@@ -4,8 +4,6 @@ A pin copies nothing when it is taken. A version takes its snapshot just before 
 pins taken between two changes of a table share that version.
 """
 
-from __future__ import annotations
-
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable

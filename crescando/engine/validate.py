@@ -8,8 +8,6 @@ A malformed statement raises `StatementError`. One that no longer matches the sc
 the client prepares it again. A malformed chunk from another process raises `InvariantError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from operator import attrgetter

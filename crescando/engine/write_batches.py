@@ -11,8 +11,6 @@ Invariants:
   not depend on rows that another process may hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import msgspec

@@ -9,8 +9,6 @@ Invariants:
 - The writes of a write batch are consecutive, distinguished by `step`, and never split between results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from itertools import groupby, pairwise
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Print an expression in SQL's syntax, for EXPLAIN. Functions and types keep the engine's names."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from crescando.compute.functions import plugins

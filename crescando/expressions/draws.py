@@ -5,8 +5,6 @@ client fills at each execution, so all replicas and every replay compute the sam
 Queries draw in DuckDB instead, because the rows of joins and groups have no such identity.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from random import Random

@@ -4,8 +4,6 @@ A float stands for its shortest decimal form, and a `Numeral` (an SQL literal wi
 Decimals have 18 digits, so an operand that would leave too few for the result stays a float.
 """
 
-from __future__ import annotations
-
 import decimal
 import math
 from decimal import Decimal

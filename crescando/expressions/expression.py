@@ -4,8 +4,6 @@ A tree holds names and constants; the binder resolves them against a schema. Bui
 nothing, so constructs that need a truth value raise an error.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal

@@ -5,8 +5,6 @@ string is a constant; use ``col("name")`` for a column. Functions of SQL that ar
 ``f.length``, and function plug-ins take their arguments by position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """INTERVAL expressions, as units with amounts. Added to a date or timestamp, they need no interval value."""
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

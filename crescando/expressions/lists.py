@@ -1,7 +1,5 @@
 """Splits the lists in the strings of the table API, without importing the parser."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -9,8 +9,6 @@ Invariants:
   `Rebind`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ They use the tokenizer, parser and translator of SQL statements, with these diff
 - Few words are reserved, so a column named ``order`` needs no quotes. There are no subqueries.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Finds and resolves calls of function plug-ins in untyped expressions, and refuses them in tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.compute.functions import plugins

@@ -5,8 +5,6 @@ agree, and otherwise an `expression.sql_call`, so strings that differ only in li
 string becomes a single such call: ``doc ->> ? ~ 'a'`` is ``$1 ->> $2 ~ 'a'`` on a column and a parameter.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

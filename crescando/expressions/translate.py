@@ -4,8 +4,6 @@ A node is translated only if its kind is listed and all its arguments are unders
 rejected with its position. SQL's ``/`` truncates for two integers, unlike Python's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The options, batches and string conventions that readers and writers share."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

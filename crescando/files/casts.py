@@ -1,7 +1,5 @@
 """Convert Parquet and Arrow values for `columnar`. Floats round; other numbers must fit exactly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

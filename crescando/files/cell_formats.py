@@ -3,8 +3,6 @@
 A cell stores dates, times and codes as plain numbers, so only its format tells them from quantities.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from datetime import time, timedelta

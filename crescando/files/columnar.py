@@ -1,7 +1,5 @@
 """Read Parquet and Arrow IPC files. Types come from their merged schemas, unless declared otherwise."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial

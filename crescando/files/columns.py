@@ -1,7 +1,5 @@
 """Match a file's columns to the table and to options, ignoring case and separators (see `find_name`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypeVar
 

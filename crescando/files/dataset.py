@@ -4,8 +4,6 @@ Folders are searched recursively, without hidden and bookkeeping files. All file
 names such as ``year=2024`` become columns. Delta Lake, Hudi and Iceberg tables are refused.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

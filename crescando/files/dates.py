@@ -1,7 +1,5 @@
 """Recognize dates and timestamps for `fields`: ISO 8601 with Arrow, other spellings one at a time."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from contextlib import suppress

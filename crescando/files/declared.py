@@ -1,7 +1,5 @@
 """Rewrites the strings of a file whose meaning depends on both the column's type and the load's options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

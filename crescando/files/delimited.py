@@ -4,8 +4,6 @@ Arrow parses the fields as strings. It accepts misplaced quotes and reports neit
 fields were quoted, so `_BlockIndex` locates the quotes and records of each block first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from functools import cached_property

@@ -5,8 +5,6 @@ An array of objects is streamed. Anything else is outlined in a first pass, to f
 members of the object are taken as rows, as columns, or as a single row.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from contextlib import suppress

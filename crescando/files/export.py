@@ -4,8 +4,6 @@ Arrow's compute functions format the rows. Its CSV writer quotes either all stri
 as 1, which would not load back as the same table, and it has no JSON writer.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

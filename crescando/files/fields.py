@@ -4,8 +4,6 @@
 `numbers.FORMS`; a *marker* is a string that may stand for NULL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal

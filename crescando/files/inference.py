@@ -8,8 +8,6 @@ A column is typed only if all its values belong to one *family*, such as numbers
 like codes; otherwise it is a string column. An ambiguous decimal separator or date order is an error.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import Counter

@@ -1,7 +1,5 @@
 """Selection of the reader for a format, and the columns that folder names add to its rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace

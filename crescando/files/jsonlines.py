@@ -4,8 +4,6 @@ Arrow parses blocks of flat, uniformly typed objects. It rounds long numbers and
 other blocks are parsed line by line with their numbers kept as written.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

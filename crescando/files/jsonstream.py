@@ -1,7 +1,5 @@
 """A cursor for `documents` that steps through large JSON files and decodes only what is requested."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import deque

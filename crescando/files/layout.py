@@ -5,8 +5,6 @@ record, unless a later one names the table's columns or looks like a header belo
 ambiguous delimiter, or a header that looks like data, is an error that names the option to use.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator

@@ -5,8 +5,6 @@ the attempt is discarded, the rest of the file is only profiled, and a second pa
 rules.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -5,8 +5,6 @@ Parquet's schema, or the schema that Spark adds to the metadata. Each conversion
 that no column type holds.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress

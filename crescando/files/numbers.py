@@ -1,7 +1,5 @@
 """Classify number strings by their form, such as 1,234 or 1,5, and convert them for `fields`."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ A *part* is a member of the archive. Its name is arbitrary and ignores case, so 
 ``xl/_rels/workbook.xml.rels`` from there to the sheets, strings and styles.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 from typing import IO, NamedTuple

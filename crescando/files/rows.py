@@ -1,7 +1,5 @@
 """Remove repeated headers from CSV and sheet rows, and report totals rows."""
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

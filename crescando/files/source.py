@@ -4,8 +4,6 @@ Compression is detected from the first bytes, and the format from those and the 
 user names an encoding. A pipe is first copied to a temporary file.
 """
 
-from __future__ import annotations
-
 import codecs
 import gzip
 import lzma

@@ -8,8 +8,6 @@ expects an integer ``a`` can store ``{"a": 1, "b": 2}`` as::
     typed_value: {a: {value: NULL, typed_value: 1}}
 """
 
-from __future__ import annotations
-
 import struct
 import uuid
 from decimal import Decimal

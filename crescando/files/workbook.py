@@ -1,7 +1,5 @@
 """The reader of one sheet of an .xlsx workbook: it finds the table among the cells that `xlsx` streams."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Reading a cell exactly needs its number format, the escapes in its string, and w
 of a formula. openpyxl and calamine each lose some of these, so the XML is parsed here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from decimal import Decimal

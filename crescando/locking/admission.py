@@ -1,7 +1,5 @@
 """Check a client's messages for what their types do not guarantee, and bound the memory of its session."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import isfinite
 

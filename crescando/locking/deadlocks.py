@@ -7,8 +7,6 @@ It therefore probes each client in the cycle. A's reply follows its withdrawal, 
 the cycle remains after all replies, its waits all existed at the time of the probes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import NamedTuple

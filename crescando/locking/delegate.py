@@ -15,8 +15,6 @@ A cycle through two clients can include waits that only one client knows. When t
 party with such a wait is `Wanted`, the client surrenders that space, until the manager has the whole cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, count

@@ -6,8 +6,6 @@
 - Otherwise the manager grants the locks of the space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from crescando.locking.messages import Delegate, LockReport, Recall, Right, Space

@@ -12,8 +12,6 @@ Invariants:
 - It serves only members, since the next leader waits only for their reports.
 """
 
-from __future__ import annotations
-
 from math import inf
 from operator import attrgetter
 from typing import cast

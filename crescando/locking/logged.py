@@ -4,8 +4,6 @@ Advisory locks promise exclusion without validation, and storage enforces table 
 holders are therefore in the log, whichever release their client has, and only their waiters are here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ A *session* begins with a `LockReport`, and lasts until the connection or the le
 messages of each direction arrive in order and without loss.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from hashlib import blake2b
 from typing import Any, NamedTuple

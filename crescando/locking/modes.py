@@ -1,7 +1,5 @@
 """The strengths of row locks and the modes of table locks, and which of them conflict."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """The manager's queues, which name locks as the messages do, and bound the locks of each holder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import cast

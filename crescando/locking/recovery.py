@@ -5,8 +5,6 @@ know, or has ended without an expulsion, is *unseen*. That client can commit a l
 manager vouches for nothing while it is a member; see `LockReplies`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import inf
 

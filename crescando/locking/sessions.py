@@ -1,7 +1,5 @@
 """What the lock manager records of each client, of its holders, and of each space."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import filterfalse

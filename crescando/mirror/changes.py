@@ -1,7 +1,5 @@
 """The net effect of a sequence of changes on one table, in the source's unconverted values."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from enum import Enum
 from operator import itemgetter

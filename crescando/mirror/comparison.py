@@ -1,7 +1,5 @@
 """Compare followed tables with those of another store, by the hashes of their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import pairwise
 from typing import NamedTuple

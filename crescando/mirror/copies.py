@@ -1,7 +1,5 @@
 """Hidden tables, in which a mirror prepares more rows than one commit can carry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Set
 from contextlib import closing, suppress
 from dataclasses import dataclass, field

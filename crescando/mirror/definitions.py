@@ -1,7 +1,5 @@
 """What a new definition of a followed table means for the other entries of the catalog."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The catalog entries that a mirror keeps in addition to its rows: views, and keys that are only recorded."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Rename labels of an enum in its type, in the views that name them, and in the rows of followed tables."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.catalog.user_types import EnumType

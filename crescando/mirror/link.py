@@ -1,7 +1,5 @@
 """A mirror's blocking requests to the store."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress

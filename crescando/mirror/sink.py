@@ -6,8 +6,6 @@ Invariants:
 - Only the mirror changes the rows, so whatever it has read is valid if its stamp is; see `state`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ a commit applies at most once, and never after another instance has taken over. 
 which the source last had the state of the tables, so that every client knows how old they are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

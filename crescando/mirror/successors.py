@@ -10,8 +10,6 @@ records the former name (`after_rename`). After the second step, that name belon
 *successor*, and the view reads ``orders`` again (`reunited`).
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Turn the buffered changes of a table into columnar writes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice, repeat

@@ -1,7 +1,5 @@
 """Derives the names and types of a statement's outputs without executing it or reading any row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The result of `Session.describe`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.schema import ColumnDef, DataType

@@ -1,7 +1,5 @@
 """EXPLAIN, with its options ANALYZE and VERBOSE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from html import escape

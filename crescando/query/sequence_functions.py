@@ -1,7 +1,5 @@
 """Evaluates ``nextval`` and the related functions for one execution of a statement. Calls block."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The dispatcher of a statement that reads a snapshot and has effects; see `execute.one_state`."""
 
-from __future__ import annotations
-
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.execution.dispatcher import Dispatcher

@@ -4,8 +4,6 @@ The records are independent of the logical plan, so that a server can check priv
 as a relation: the relations that it reads are not included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The new definitions of the views on a table or view that changes. They take effect together with it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Catalog

@@ -4,8 +4,6 @@ The query is edited in place, so that it keeps its layout and its meaning in the
 generates all names, so an edit is correct if the query compiles to the same program as before.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

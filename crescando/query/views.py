@@ -3,8 +3,6 @@
 The planners expand views (`expansion`), and the catalog protects what they use (`crescando.routing.views`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The tables that statements can see. Sessions import this module at start-up, so it loads no parser."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from crescando.client.execution.dispatcher import Catalog

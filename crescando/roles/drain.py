@@ -8,8 +8,6 @@ ranges has a replica that is not stopping. A supervisor departs at once.
 A process that cannot depart stops as a member, as if it had crashed.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.roles.membership import submit_config

@@ -1,7 +1,5 @@
 """Limits and timeouts of client and storage processes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.roles.protocol.requests import REQUEST_BYTES_MAX

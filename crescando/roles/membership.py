@@ -8,8 +8,6 @@ Invariants:
   in a ring change. Only a refusal is reported to the requester; success shows in the Config.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@
 messages. The role ``super`` is a supervisor. A failed check raises `Refusal`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from crescando.errors import OUTDATED

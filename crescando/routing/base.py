@@ -6,8 +6,6 @@ failed (its *suspects*). Routers evaluate each message at its *prefix*: the Conf
 messages in the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache

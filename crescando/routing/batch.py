@@ -7,8 +7,6 @@ Invariants:
 - Batches cannot form reference cycles, so the garbage collector does not track them (``gc=False``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from operator import gt

@@ -4,8 +4,6 @@
 catalog or votes, for use with the multicast layer alone.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

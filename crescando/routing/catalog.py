@@ -13,8 +13,6 @@ Invariants:
 - An invalid change raises `Refusal`.
 """
 
-from __future__ import annotations
-
 import collections
 from bisect import bisect_left
 from collections.abc import Container, Sequence

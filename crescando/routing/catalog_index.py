@@ -3,8 +3,6 @@
 The results depend only on the arguments. The one `_Index` follows whichever catalog was used last.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

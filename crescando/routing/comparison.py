@@ -5,8 +5,6 @@ After `Compare`, each storage process logs `ReportDigests`. At the last report, 
 reaches the same `Verdict`, and `membership` expels the replicas that a majority contradicts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Each message is an immutable value with its own wire tag. Decoding checks only t
 at the message's log position determines its effect.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import msgspec

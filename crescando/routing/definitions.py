@@ -1,7 +1,5 @@
 """Checks of a single table definition, and their refusals, for the catalog and its drafts."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.catalog.hidden import intended_name, without_hidden_columns

@@ -11,8 +11,6 @@ Invariants:
   between the two locally.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from itertools import pairwise

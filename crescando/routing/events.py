@@ -3,8 +3,6 @@
 `routing.history` and `rubberband.history` derive them from configuration messages.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

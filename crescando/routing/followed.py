@@ -1,7 +1,5 @@
 """The catalog's protection of followed tables, which only their `mirror.Mirror` may change."""
 
-from __future__ import annotations
-
 from crescando.errors import Refused
 from crescando.routing.base import Refusal
 from crescando.schema import TableSchema

@@ -6,8 +6,6 @@ filters its routes through it, whatever its placement. All routers then refuse t
 write reaches no replica and no disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 import msgspec

@@ -3,8 +3,6 @@
 It covers storage processes, supervisors and tables under any Config; `rubberband.history` adds ring changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.catalog.differences import changes

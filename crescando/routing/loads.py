@@ -26,8 +26,6 @@ overwrite  They replace the table's contents.
 An insert with the rule ``fail`` can have a *deletion*, and then replaces the rows that match its predicate.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Any, Literal

@@ -18,8 +18,6 @@ Invariants:
   replicas contradict it (`comparison`). A slow one stays unless `KEPT_MIN` witnesses remain in its place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 A storage process's position on the ring determines which key ranges it stores. A standby has no position.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.types import ProcessId, Scope

@@ -3,8 +3,6 @@
 They are not logged to disk, and end when their process leaves the cluster or is expelled.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.errors import NAME_LOCKED, NAMED_LOCKS_FULL

@@ -12,8 +12,6 @@ Invariants:
 - Unpacked columns are views of `columns`, so they do not keep the payload alive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

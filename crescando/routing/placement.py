@@ -3,8 +3,6 @@
 Rubberband calls the plug-in through `PlacementRule`, for the first ring, each ring change and each new table.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache

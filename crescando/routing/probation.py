@@ -1,7 +1,5 @@
 """The growing time for which a node that was too slow must stay away."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.types import ProcessId

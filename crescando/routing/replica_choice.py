@@ -5,8 +5,6 @@ following offsets finds other replicas without knowledge of the Config's placeme
 snapshot reads and the client for basic reads, each with its own ranking of the replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 import msgspec

@@ -9,8 +9,6 @@ Invariants:
 - A node that has moved does not return to a former address with the files that it left there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

@@ -4,8 +4,6 @@ Advancing a counter therefore changes no table's version and invalidates no plan
 until its first value is reserved.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

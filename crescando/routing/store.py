@@ -3,8 +3,6 @@
 `Rubberband` and `TableConfig` implement it. `decode_config` finds the plug-in from an encoding's first field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol

@@ -9,8 +9,6 @@ Invariants:
   the routers compare, and data messages are routed by lookup.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The catalog's rules for views, which refer to their tables and columns by name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.catalog.constraints import ViewSource

@@ -3,8 +3,6 @@
 `pyspark_crescando` builds the ``format("crescando")`` data source on the same modules.
 """
 
-from __future__ import annotations
-
 from crescando.spark.declaration import declare_tables
 from crescando.spark.frames import extract, load, update_from
 from crescando.spark.lookup import lookup, lookup_udf

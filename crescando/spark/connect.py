@@ -4,8 +4,6 @@ The data source runs on the server, whose log the client does not see. The clien
 each query, in which it finds the scans of the store.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Any

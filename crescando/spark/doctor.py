@@ -4,8 +4,6 @@ The checks change nothing and start no Spark session. They read package metadata
 interpreter.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import pkgutil

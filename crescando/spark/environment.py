@@ -5,8 +5,6 @@ the JVM started with, so they miss later changes. They query the driver instead,
 address it stores in a file (see `spark.files.once`).
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

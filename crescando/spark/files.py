@@ -4,8 +4,6 @@ Spark plans each query in a separate Python process on the driver's host. The di
 thing those processes have in common, and Spark removes it when the application ends.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ By default, Spark runs the ``python3`` on the ``PATH``. That lacks crescando if 
 environment is not activated, as under cron.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -6,8 +6,6 @@ application. The keeper suspends the leases of the recorded pins. It releases th
 removed the directory, or when the driver is gone. If it is killed, they end as a dead client's do.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

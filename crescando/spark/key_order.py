@@ -3,8 +3,6 @@
 It depends only on the rows: not on the replica, the filters, or the columns that an action needs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from datetime import date, datetime

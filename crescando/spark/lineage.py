@@ -7,8 +7,6 @@ For example, in ``SELECT id, 'web', price * rand(), now() FROM files JOIN stored
 have the origins ``INPUT``, none, ``SCAN | VOLATILE`` and ``VOLATILE``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Flag, auto

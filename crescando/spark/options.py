@@ -3,8 +3,6 @@
 Unknown and inapplicable options are errors, because a misspelt one would otherwise be silently ignored.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Decide whether a query returns the same rows each time that it runs on a snapshot."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.catalog.constraints import quoted

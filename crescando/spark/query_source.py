@@ -6,8 +6,6 @@ runs only once, on the driver, and its result is kept for the frame. Both are re
 The statements around a view are in the store's grammar, like the predicates that they contain.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import zlib

@@ -6,8 +6,6 @@ limits only remove rows from them. Thus no operator of Spark can observe how a r
 Benchmark for the thresholds: ``bench-spark``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial

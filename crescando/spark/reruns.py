@@ -8,8 +8,6 @@ The keys of a change stream derive from the store too. There, the proof of a rep
 same micro-batch, which the time of its planning identifies.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ For a ``numeric(7,2)`` column, ``coalesce(price, 0)`` is unsized, because ``0`` 
 spellings. Yet every value fits a Spark decimal with the scale 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL

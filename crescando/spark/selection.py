@@ -1,7 +1,5 @@
 """What one scan requests of a table, view or query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

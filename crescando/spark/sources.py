@@ -1,7 +1,5 @@
 """Choose how the snapshot of a table, view or query is read."""
 
-from __future__ import annotations
-
 from crescando.expressions.expression import Expr
 from crescando.spark.query_source import QueryPartition, QuerySource, ResultPartition
 from crescando.spark.reading import ReadPartition, TableSource

@@ -1,7 +1,5 @@
 """The versions of Spark that each feature needs. ``make test-spark-versions`` tests them all."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.errors import SpecError

@@ -1,7 +1,5 @@
 """The aggregates and window functions. Scalar functions are in `engine.functions`."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 from crescando.schema import DataType

@@ -1,7 +1,5 @@
 """A statement that reaches the executor as a tree instead of a string."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any
 

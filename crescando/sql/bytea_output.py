@@ -1,7 +1,5 @@
 """Applies the setting ``bytea_output``, which selects the function that converts bytes to a string."""
 
-from __future__ import annotations
-
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import scan

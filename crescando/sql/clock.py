@@ -1,7 +1,5 @@
 """The time, the zone and the search path that a statement sees while it is planned and started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial

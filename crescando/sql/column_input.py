@@ -4,8 +4,6 @@ Every write and every comparison with a constant uses these rules; `expressions.
 to whole columns. Only clients do so. Recovery, restores and cascades copy stored rows unchanged.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

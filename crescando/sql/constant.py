@@ -8,8 +8,6 @@ Invariants:
   because guessing a time zone would silently shift values. SQL statements do guess UTC; see `coercion`.
 """
 
-from __future__ import annotations
-
 import decimal
 import ipaddress
 import math

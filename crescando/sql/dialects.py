@@ -1,7 +1,5 @@
 """What the grammars of SQL, of stored queries and of expression strings disagree on."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """The settings of dumps that cannot change a result here, and are accepted without effect."""
 
-from __future__ import annotations
-
 from crescando.sql.tree import Parsed
 
 _ON = ("on", "true", "yes", "1")

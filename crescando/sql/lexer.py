@@ -4,8 +4,6 @@
 parameters, and reads long lists of constants as single tokens.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

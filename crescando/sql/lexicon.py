@@ -1,7 +1,5 @@
 """The lexical rules of SQL and of the store's grammar, as regular expressions, and their string escapes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Writes a bound query or expression in the store's grammar, in which the catalog stores views and rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from crescando.catalog.constraints import quoted as quoted_name

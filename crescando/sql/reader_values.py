@@ -11,8 +11,6 @@ All values come from the `SearchPath`, by which plans are cached. A setting is a
 needs it, so that sessions with different values otherwise share their plans.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Applies a session's time zone to a view or a default; see `crescando.sql.postgres.deferral`."""
 
-from __future__ import annotations
-
 from crescando.catalog.sources import READERS_ZONE
 from crescando.sql.printer import quoted
 

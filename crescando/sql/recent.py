@@ -1,7 +1,5 @@
 """Bounded caches for the translations and plans of statements."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 

@@ -6,8 +6,6 @@ the placeholder of a `SystemSession`. A relation can instead have its columns, b
 No grammar has a syntax for them; a binder creates them.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Splits scripts into statements."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Names as PostgreSQL's clients write them, and where a session looks for them."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Container, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tokens, and a cursor over them."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from crescando.errors import NotSupportedError, SqlError, StatementError

@@ -5,8 +5,6 @@ and ``expressions`` a list. Nodes are built without parents, so a builder may us
 `Node.copy` makes a tree of the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Maps SQL type names to `DataType` and back. In the store's grammar, a length has no effect."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes import TYPES
 from crescando.catalog.datatypes.arrays import array_type
 from crescando.errors import SpecError, SqlError

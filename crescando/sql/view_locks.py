@@ -1,7 +1,5 @@
 """Finds the locking clauses in the definitions of views."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The tree of a statement whose WITH clause has an INSERT, UPDATE, DELETE or MERGE."""
 
-from __future__ import annotations
-
 from crescando.sql.tree import WRITES, Node
 
 WRITING_WITH = "writing with"

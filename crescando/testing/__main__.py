@@ -4,8 +4,6 @@
 fails, and "soak-elastic" crashes a process at each step of each kind of ring change.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

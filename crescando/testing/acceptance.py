@@ -1,7 +1,5 @@
 """End-to-end checks for plug-in authors: real processes, real data, and SQLite as the reference."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sqlite3

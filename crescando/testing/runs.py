@@ -1,7 +1,5 @@
 """The simulated worlds that ``python -m crescando.testing --world`` can run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

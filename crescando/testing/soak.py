@@ -4,8 +4,6 @@ A soak passes if no seed has a violation. A long soak must also reach every kind
 situation often enough, since a checker that is never exercised proves nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -1,7 +1,5 @@
 """Parsing of ``host:port`` addresses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.errors import SpecError

@@ -5,8 +5,6 @@ therefore cannot lock out peers that complete the handshake quickly. At the limi
 the new one is refused.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable
 

@@ -1,7 +1,5 @@
 """Rate-limited logging of refused connections, so that a connection flood cannot flood the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.common.logs import get_logger

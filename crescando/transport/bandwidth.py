@@ -4,8 +4,6 @@ A connection transmits one piece of a message at a time, so the connections that
 turns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

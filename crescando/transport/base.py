@@ -5,8 +5,6 @@ notified exactly once and messages in flight may be lost. No state carries over 
 the state machines exchange their watermarks again. Only an urgent message (`is_urgent`) may arrive early.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from types import UnionType

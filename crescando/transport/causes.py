@@ -4,8 +4,6 @@ The socket transport calls this; messages are looked up by OpenSSL's error code 
 reports little to the refused side, and late: a TLS 1.3 client learns of a refusal only on its first read.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import ssl

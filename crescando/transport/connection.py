@@ -13,8 +13,6 @@ Invariants:
 - The handler's `ended` is called exactly once, and only `gone` follows it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

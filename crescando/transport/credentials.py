@@ -11,8 +11,6 @@ Invariants:
 - Key material never appears in a message.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import stat

@@ -9,8 +9,6 @@ Invariants:
   the whole buffer alive.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from enum import IntEnum

@@ -3,8 +3,6 @@
 `sockets` runs the handshake; `identity_mismatch` decides whether a peer is who it claims to be.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ certificate may name several processes. It outlives restarts, so it does not nam
 compared exactly, without wildcards, and a certificate with a malformed name matches no process.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Messages are immutable, so they are passed by reference. The simulator sends the
 wire codec, which keeps the two paths equivalent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

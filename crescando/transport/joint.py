@@ -4,8 +4,6 @@ Local processes connect only to each other and never dial out. They cannot disti
 channels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.common.logs import get_logger

@@ -4,8 +4,6 @@ Idle time is measured on the monotonic clock and excludes pauses of this process
 for certificates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import random

@@ -1,7 +1,5 @@
 """The per-connection state of `sockets.SocketTransport`, which drives all transitions."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

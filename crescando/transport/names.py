@@ -3,8 +3,6 @@
 An event loop resolves names in a small shared pool, which the repeated dials to one lost host would fill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -3,8 +3,6 @@
 A plug-in is a factory ``factory(context, **options) -> NetworkTransport``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

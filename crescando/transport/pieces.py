@@ -3,8 +3,6 @@
 A long message is a sequence of `PIECE` frames and one `LAST_PIECE`. Only one is in progress per direction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from crescando.errors import RemoteProtocolError

@@ -4,8 +4,6 @@ Delays grow exponentially and are randomised, so that processes that lost the sa
 once. After a permanent refusal, attempts fail without dialling until a longer delay has passed.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ Invariants:
 - With a codec, every message is serialised, so that no two processes share an object.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import deque

@@ -17,8 +17,6 @@ Invariants:
 - A connection that is silent or has outdated credentials stays open until its *successor* is established.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """TCP options that keep a connection responsive on a slow or interrupted link."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

@@ -7,8 +7,6 @@ record.
 After `handshake` or `receive`, the caller must send the result of `outgoing` before any other call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 

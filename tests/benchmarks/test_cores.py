@@ -1,7 +1,5 @@
 """A destination keeps what it was delivered, however long the payloads are."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The engine's benchmark measures what it says: tickets, contests, verdicts, and every row at a tiny size."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Peers are measured on writes that they really applied, and leave no process and no file behind."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

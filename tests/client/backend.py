@@ -5,8 +5,6 @@ too. Nothing is answered while the backend is held, so that tests can look at
 operations on their way without sleeping.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future

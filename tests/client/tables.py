@@ -1,7 +1,5 @@
 """The table that the client's tests use, and rows for it."""
 
-from __future__ import annotations
-
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 FLIGHTS = TableSchema(

@@ -1,7 +1,5 @@
 """The same verbs on a whole embedded cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Groups, distinct rows and first rows through the verbs of a table, on real engines."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

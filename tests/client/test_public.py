@@ -1,7 +1,5 @@
 """What ``import crescando`` gives, and what it does not load."""
 
-from __future__ import annotations
-
 import doctest
 import importlib
 import subprocess

@@ -1,7 +1,5 @@
 """What writes return: rows as they were before and as they are after, once each."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.client.execution.inserts import ROWS_MAX

@@ -1,7 +1,5 @@
 """Sessions and stores: tables, closing, forks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """The verbs of a table, on real engines."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import sqlite3

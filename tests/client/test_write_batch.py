@@ -1,7 +1,5 @@
 """Write batches: sent together or not at all, with one result per write."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ of their own, each row must be as it was at one of these. A session's reads neve
 go back. Nothing of the store decides what is right.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import defaultdict

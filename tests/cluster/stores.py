@@ -1,7 +1,5 @@
 """Stores for the integration tests, and a loop that stands still while a test looks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A cluster that is looked at and changed by its administrators, over their own sessions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import islice

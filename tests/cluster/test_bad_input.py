@@ -1,7 +1,5 @@
 """Bad input through the public surface: one clear error each, nothing lost, the store still usable."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Basic reads through the public surface: their sessions' guarantees, failures, and the end of a majority."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

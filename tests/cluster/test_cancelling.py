@@ -1,7 +1,5 @@
 """Reads that are called off end at once, and nothing of them is left anywhere."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando import errors

@@ -1,7 +1,5 @@
 """Tables that come and go while others ask for them."""
 
-from __future__ import annotations
-
 import pytest
 
 import crescando

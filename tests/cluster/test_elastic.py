@@ -1,7 +1,5 @@
 """A store whose storage processes come and go while it is written and read, against a serial oracle."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The embedded store on real threads: sessions, event loops, forks, interrupts and the end."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

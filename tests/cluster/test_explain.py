@@ -1,7 +1,5 @@
 """What storage processes say of an operation that they do not execute."""
 
-from __future__ import annotations
-
 import crescando
 from crescando import col
 from crescando.spec import ClusterSpec

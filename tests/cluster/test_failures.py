@@ -1,7 +1,5 @@
 """Processes killed under load: every acknowledged write counts once, and reads are right (K02, K16, K17)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One session's thousands of reads do not hold up another's only one."""
 
-from __future__ import annotations
-
 import crescando
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec

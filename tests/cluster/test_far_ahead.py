@@ -1,7 +1,5 @@
 """A thread that submits very much waits for the store's loop; an event loop's tasks do not."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Storage processes killed under load: standbys take their places, and nothing is lost."""
 
-from __future__ import annotations
-
 import threading
 
 import crescando

@@ -1,7 +1,5 @@
 """Ctrl-C at any point of a query raises `KeyboardInterrupt`, and leaves the store usable."""
 
-from __future__ import annotations
-
 import sys
 import time
 import traceback

@@ -1,7 +1,5 @@
 """Leases are renewed by work: what is staged or read lasts as long as that goes on, and no longer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Atomic loads through the API: shown whole at one place or not at all, whoever is repeated or killed."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Long answers, groups and returned rows through a whole embedded cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pinned snapshots through the public surface: one position, whoever reads and whatever happens."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Routers that are added, removed and restarted while a store is at work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from threading import Event, Thread
 

@@ -1,7 +1,5 @@
 """The scanning threads: in order, told once, and gone when closed."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A signal handler that uses the store gets an answer or an immediate error, whatever it has interrupted."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

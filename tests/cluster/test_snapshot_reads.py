@@ -1,7 +1,5 @@
 """Snapshot reads through the public surface, and what is told when no majority of routers is left."""
 
-from __future__ import annotations
-
 import pytest
 
 import crescando

@@ -1,7 +1,5 @@
 """Ordinary reads of pins: the snapshots of transactions, and `Pinned.table` and `Pinned.sql`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

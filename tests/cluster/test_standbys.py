@@ -1,7 +1,5 @@
 """Storage and super processes that an embedded store starts later, and that come back."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

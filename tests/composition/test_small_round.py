@@ -1,7 +1,5 @@
 """A small write polls no idle subsystem, and takes one turn of an embedded storage process."""
 
-from __future__ import annotations
-
 import pytest
 
 import crescando

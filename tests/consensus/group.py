@@ -4,8 +4,6 @@ A session may be cut with or without a word, a member may be paused, and every
 message may be delivered one at a time, so that a test decides who hears what.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from itertools import combinations

@@ -1,7 +1,5 @@
 """Which membership governs which instance, and which changes are void."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.consensus.membership import LEAVERS_MAX, MEMBERS_MAX, Change, MembershipHistory

@@ -6,8 +6,6 @@ Writes name their rows by key, so that a dictionary is model enough of the rows;
 the end the oracle, loaded with them, answers the same reads.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

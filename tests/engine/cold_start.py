@@ -5,8 +5,6 @@ store, loads a table and reads without a pause, on NumPy's kernels at first, whi
 compiles, and on the compiled ones as soon as they are loaded. What is measured is every single read.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Imported as they are, each of the workers that run tests would compile all kerne
 the sources, which takes a core for minutes.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import subprocess
 import sys

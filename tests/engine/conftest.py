@@ -1,7 +1,5 @@
 """What the engine's tests share: both sets of kernels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Play the same random batches on the oracle, on engines of every layout, and on SQLite."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

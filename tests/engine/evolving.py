@@ -4,8 +4,6 @@ A still engine of the other kind, with the whole ring, executes the same: every 
 count and digest must be its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -6,8 +6,6 @@ both zeros, NUL characters, non-BMP text, the ends of integer types, NULL.
 With ``plain`` the grammar keeps to what SQLite computes alike.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from random import Random

@@ -5,8 +5,6 @@ from a caller, or the bytes of a shape with parameters as they come off the wire
 may be refused or answered; `valid_text` gives texts that must be answered.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import re

@@ -4,8 +4,6 @@ Three things execute the same: engines that hand ranges on, an engine of another
 lies still, and a model that knows of no load (`tests.engine.loads_model`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ rows in Python; at the place of the commit each of them is executed as an operat
 on an engine that knows of no load.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ What a storage process does with messages is done here by hand: images at a bord
 they travel, an engine beside, a log that is replayed, and the re-cut of arcs at both ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -5,8 +5,6 @@ ring position of a key, and is the judge in the differential tests. NULL is
 None; an erroneous value is an `Err`.
 """
 
-from __future__ import annotations
-
 import decimal
 import math
 import operator

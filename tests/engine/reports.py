@@ -1,7 +1,5 @@
 """What writes did, one by one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.engine.write_results import WriteReport, Written

@@ -1,7 +1,5 @@
 """Batches as a storage process hands them over: runs of columns, interleaved, and what stands alone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from random import Random

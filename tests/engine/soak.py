@@ -6,8 +6,6 @@ the oracle, alone and batched, in several block sizes, on one, two and four
 engines, and on SQLite.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -6,8 +6,6 @@ CHECKs and keys, and ``OR IGNORE`` skips a row that breaks one, as a rejected
 row keeps its values.
 """
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from typing import Any

@@ -7,8 +7,6 @@ What the second layouts cost is more than all the rest of it; `make
 soak-differential` runs each of them on every batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

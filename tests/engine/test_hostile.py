@@ -5,8 +5,6 @@ measured. What is answered must equal the oracle's answer; honest texts must equ
 SQLite's too. The bounds hold for making, binding, executing and refusing together.
 """
 
-from __future__ import annotations
-
 import re
 import tracemalloc
 from collections import Counter

@@ -5,8 +5,6 @@ refuses, it refuses with the exceptions that the storage role catches; what it
 lets pass, the engine executes or fails, operation by operation, without a warning.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections import Counter
 from random import Random

@@ -3,8 +3,6 @@
 The cases come from failures that other engines had in the field.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from random import Random

@@ -3,8 +3,6 @@
 What random transactions do among random neighbours is judged by `differential`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any

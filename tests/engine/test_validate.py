@@ -1,7 +1,5 @@
 """What comes from outside is checked: shapes against the allow-list, parameters against shapes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

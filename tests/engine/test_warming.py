@@ -1,7 +1,5 @@
 """Kernels become ready beside the work, or stay what they are, and nobody waits."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

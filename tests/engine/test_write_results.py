@@ -1,7 +1,5 @@
 """What writes did, as columns, tells what it tells one by one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Build terms, shapes and operations briefly, and run them on one engine."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The check of the pipeline with Spark finds what is planted, and nothing where nothing is."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pandas as pd

@@ -1,7 +1,5 @@
 """Expressions: building, showing, and refusing what needs a truth value."""
 
-from __future__ import annotations
-
 import datetime as dt
 import decimal
 from functools import reduce

@@ -1,7 +1,5 @@
 """Random predicate text means what it means in SQLite, precedence included."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 

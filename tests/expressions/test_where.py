@@ -1,7 +1,5 @@
 """Predicate text: what it means, and what is refused where."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A model of a source database, which reports seeded random changes as logical replication does."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

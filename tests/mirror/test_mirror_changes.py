@@ -1,7 +1,5 @@
 """A mirror's tables equal a model after every flush, and do not change in between."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Fencing, recovery, definitions, and what other sessions can do with followed tables."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

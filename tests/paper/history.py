@@ -6,8 +6,6 @@ which is then healed and left to come to rest. Q is computed anew from what
 the routers learned, by the independent twin of the configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """How many message delays things take with a stable leader (EC11 §4.7, RB13 §5.6)."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.routing.batch import Delivery

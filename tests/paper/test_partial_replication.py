@@ -1,7 +1,5 @@
 """RB13 §9.2 and EC11 §5: Stateful Routing solves Dynamic Partial Replication (Theorem 1)."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.testing.checks.checkers import step_of as interpret

@@ -4,8 +4,6 @@ The checkers of the simulation are not used here: every predicate is written
 down once more, as the sets and orders of the papers.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -24,6 +24,7 @@ from crescando.roles.protocol import codec
 from crescando.schema import DataType
 from crescando.transport.handshake import PROTOCOL
 from tests.releases import decoders
+from tests.releases.layout import former_name
 
 PROBES = tuple(map(DataType, ("bool", "int32", "float64", "decimal(9,2)", "vardecimal", "string", "date")))
 """The argument types with which a typing rule that is a function is described."""
@@ -107,7 +108,7 @@ class _Lines:
 
     @staticmethod
     def _name_of(cls):
-        package, *rest = cls.__module__.removeprefix("crescando.").split(".")
+        package, *rest = former_name(cls.__module__).removeprefix("crescando.").split(".")
         # These modules repeat names of their subpackage, or were outside it in the previous release.
         prefix = rest[-1] if rest[-1:] in (["format"], ["handshake"], ["segment_format"]) else package
         return f"{prefix}.{cls.__qualname__}"

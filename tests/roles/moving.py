@@ -5,8 +5,6 @@ each process by another amount, messages wait in channels, sessions end. What a 
 that owns everything and never moved makes of the same order is what all must agree with.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A multicast whose events the test decides, and what roles are told through it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.process import Output

@@ -1,7 +1,5 @@
 """Processes that join: nothing before the configuration, everything from it on."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 import pytest

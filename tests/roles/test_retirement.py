@@ -1,7 +1,5 @@
 """Processes that are asked to leave."""
 
-from __future__ import annotations
-
 from crescando.roles.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.rubberband import Join, Leave

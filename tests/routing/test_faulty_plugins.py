@@ -1,7 +1,5 @@
 """What a faulty routing plug-in cannot route is refused by its name, alike in both forms."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Submissions and deliveries come back as they were packed, and what does not add up is refused."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -7,8 +7,6 @@ votes is a count of votes. Tests and the cluster simulation compare every
 decision with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Random configurations and messages for the routing tests; seeded, never global chance."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

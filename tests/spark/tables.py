@@ -1,7 +1,5 @@
 """A table with a column of every type, and rows that are hard to carry, for both sides."""
 
-from __future__ import annotations
-
 import datetime
 import math
 from collections.abc import Iterator

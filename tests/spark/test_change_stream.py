@@ -1,7 +1,5 @@
 """Micro-batches, restarts and replays of a change stream, driven as Spark drives them but without a JVM."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections import Counter

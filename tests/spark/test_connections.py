@@ -1,7 +1,5 @@
 """Connections: one for each place, closed when it rests; nobody waits for another one's cluster."""
 
-from __future__ import annotations
-
 import threading
 from types import SimpleNamespace
 from typing import Any

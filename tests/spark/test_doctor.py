@@ -1,7 +1,5 @@
 """What of Spark is missing or too old on a host is told, with what mends it."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import sys

@@ -1,7 +1,5 @@
 """Options: what is wrong, unknown or missing is told in one line, before anything happens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

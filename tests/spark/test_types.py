@@ -1,7 +1,5 @@
 """Types both ways: each is itself after a round trip, and what is none is refused with its substitute."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -6,8 +6,6 @@ values, one a line, or their number and MD5. ``onlyif`` and ``skipif`` choose
 between dialects; ours is closest to SQLite's.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The pytest plug-in: a user's own Config under the simulated order, in a project of its own."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulator's commands: seeds that are soaked, replayed and shrunk, and what they say of bad input."""
 
-from __future__ import annotations
-
 import io
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Certificates that nobody ought to accept, and peers that show them."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Worlds of real local sockets for the transport tests: both ends in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The agenda of one event loop: rounds of turns, and everybody else's turn between them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """What the system says of a fault, in the words that a person is shown."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

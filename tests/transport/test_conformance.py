@@ -1,7 +1,5 @@
 """What every transport promises (RB13 §5.2): the same tests over each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Files of no use are refused with their fault and its mend; contexts are what they must be."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable

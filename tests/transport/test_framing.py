@@ -1,7 +1,5 @@
 """Frames survive any cut of the stream, and nothing is believed before it is checked."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Strangers at the door: floods, drips, giants and noise cost them their connection, and nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import marshal

@@ -1,7 +1,5 @@
 """What only the in-process transport does: hand over the very object, within a bound."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.transport import inprocess

@@ -1,7 +1,5 @@
 """Peers that are not who they say: refused by the right side, and told why, with its mend (K23, K24, K26)."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import errno

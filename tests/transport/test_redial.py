@@ -1,7 +1,5 @@
 """When a peer is dialled again: ever later, unless a session has shown that all is well."""
 
-from __future__ import annotations
-
 import random
 
 from crescando.transport.causes import CloseReason

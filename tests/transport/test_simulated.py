@@ -1,7 +1,5 @@
 """The simulated network: faults end sessions, hold messages or delay them, and nothing else."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What only sockets do: handshakes that cross or stall, hostile bytes, slow readers, certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """TLS apart from sockets: any cut gives the same plain bytes, and what was not sealed is refused."""
 
-from __future__ import annotations
-
 import random
 import ssl
 from collections.abc import Iterator

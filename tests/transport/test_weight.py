@@ -1,7 +1,5 @@
 """What messages weigh on their way: within a small factor of their encoding, whatever they are."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What the transport tests attach: an endpoint that writes down what it is told, and worlds to live in."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ contest keeps to the one that is fastest there. Nothing of it is tuned down; wha
 it does not do, compared with us, it says itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Polars: a batch of reads as a join with a frame of constants, written by hand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

@@ -3,8 +3,6 @@
 Rules of the file: nothing waits for a disk (`postgres_server.py`). Rows are Python tuples.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

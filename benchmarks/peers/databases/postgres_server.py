@@ -5,8 +5,6 @@ where that has room). The server runs as a user without privileges, as it demand
 ended by its pid, also when the benchmark dies.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

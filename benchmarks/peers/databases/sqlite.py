@@ -5,8 +5,6 @@ one by one, or many by a join with constants; only the first keeps the order of
 reads and writes.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterator

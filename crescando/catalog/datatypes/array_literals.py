@@ -1,7 +1,5 @@
 """The string form of one-dimensional arrays, such as ``{1,NULL,"a b"}`` or ``[0:1]={1,2}``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -6,8 +6,6 @@ and offset so that it has no sign. Anything else follows as bytes that end with 
 written as 1 1 and 1 2. These items have the canonical elements; if the actual ones differ, theirs follow.
 """
 
-from __future__ import annotations
-
 import struct
 from abc import ABC, abstractmethod
 from functools import partial

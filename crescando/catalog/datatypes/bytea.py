@@ -1,7 +1,5 @@
 """The string forms of PostgreSQL's ``bytea``."""
 
-from __future__ import annotations
-
 import re
 
 from crescando.catalog.datatypes.registry import DataError

@@ -6,8 +6,6 @@ store's own rules, or ``unicode:CTYPE`` for those with a locale's classes.
 Libraries differ between hosts and versions, so nothing that is logged may depend on a result.
 """
 
-from __future__ import annotations
-
 import codecs
 import ctypes
 import re

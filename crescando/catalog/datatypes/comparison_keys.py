@@ -5,8 +5,6 @@ backward there. If a letter follows a run, ``strcoll`` skips the run's last elem
 ``Q1 Sales`` before ``Q1 - Sales``. The keys here therefore take that level from a string without those.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from itertools import compress

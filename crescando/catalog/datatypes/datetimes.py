@@ -1,7 +1,5 @@
 """Dates and timestamps in the years 1 to 9999, as days and microseconds since 1970, and times of day."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, time, timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """Converts Python values to JSON, with the spellings that `client.data.arrow_strings` gives Arrow values."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass

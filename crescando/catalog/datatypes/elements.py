@@ -1,7 +1,5 @@
 """Converts the elements of arrays from and to strings as PostgreSQL writes them."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """PostgreSQL's input and output of floats."""
 
-from __future__ import annotations
-
 import math
 import re
 import struct

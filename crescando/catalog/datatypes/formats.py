@@ -3,8 +3,6 @@
 They are passed to functions as a constant, so no result depends on a host's libraries.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgspec

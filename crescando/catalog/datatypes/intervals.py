@@ -4,8 +4,6 @@ The stored form is the length in microseconds (10 bytes), with 30 days to a mont
 days (4 bytes each). Each is big-endian and offset by half of its range, so that the bytes sort by length.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Self
 

@@ -4,8 +4,6 @@ Earlier releases stored such strings unchecked, so no reader assumes that one is
 A tree consists of dict, list, str, Decimal, bool and None.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Both are stored as the number of bits, the network, the prefix length and the ad
 The module `ipaddress` does not parse or print them, because its results depend on the version of Python.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Booleans, integers, decimals and floats."""
 
-from __future__ import annotations
-
 from decimal import Context, Decimal
 from operator import methodcaller
 

@@ -1,7 +1,5 @@
 """The precision of a time, timestamp or interval: its number of fractional digits of a second."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes import intervals

@@ -1,7 +1,5 @@
 """`Descriptor`, which describes a column type to every layer, its handle `DataType`, and their tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass

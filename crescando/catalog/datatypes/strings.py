@@ -1,7 +1,5 @@
 """Strings and bytes, and the SQL types that a string column can be declared with."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The escapes of ``U&'...'`` and `unistr`."""
 
-from __future__ import annotations
-
 import re
 
 from crescando.catalog.datatypes.registry import DataError

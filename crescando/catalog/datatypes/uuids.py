@@ -1,7 +1,5 @@
 """The forms of ``uuid``, which the store holds as a string."""
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

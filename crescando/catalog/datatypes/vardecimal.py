@@ -11,8 +11,6 @@ A negative number has the complement of all but the scale. Most values have one 
 whole columns (`compute.expressions.unpacked`).
 """
 
-from __future__ import annotations
-
 import re
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_UP, Context, Decimal
 from functools import partial

@@ -1,7 +1,5 @@
 """Run a schema change under one deadline, and repeat it when another change or a lock is in its way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """ALTER and DROP TABLE. Each blocks, waits for locks, and takes effect at one log position."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace as with_fields

@@ -4,8 +4,6 @@ Storage computes the new columns on a branch before the table is locked. Under t
 gives them to the hidden copy, which shares all other columns with the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any

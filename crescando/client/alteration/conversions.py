@@ -1,7 +1,5 @@
 """Find the column and the value on which a change of types fails; storage reports only a key and a cause."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.client.alteration.attempts import SchemaChange

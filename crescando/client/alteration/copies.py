@@ -1,7 +1,5 @@
 """Create and fill the hidden copy of a locked table. It is dropped if the lock ends before the swap."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import chain

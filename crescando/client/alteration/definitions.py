@@ -1,7 +1,5 @@
 """Prepare table definitions for the catalog, and work out what a changed one requires of existing rows."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
 

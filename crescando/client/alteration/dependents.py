@@ -1,7 +1,5 @@
 """The foreign keys and views that depend on what a schema change removes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace as with_fields
 

@@ -5,8 +5,6 @@ differently. A schema or column that has an id comes from a catalog, and keeps i
 no id, so those that `Table.schema` has returned are recognised by their identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

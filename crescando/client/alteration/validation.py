@@ -5,8 +5,6 @@ columns, so the keys themselves are read only to confirm or report a violation. 
 `HASHES_MAX` is read in several passes, each for one residue class of the hashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from dataclasses import replace as with_fields

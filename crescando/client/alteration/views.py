@@ -1,7 +1,5 @@
 """Find the views and column names that a change of a table affects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.schema import TableSchema

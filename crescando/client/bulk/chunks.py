@@ -7,8 +7,6 @@ Invariants:
 - The rows of a key range keep their order, on which the bounds of its zones depend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

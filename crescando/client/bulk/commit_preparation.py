@@ -1,7 +1,5 @@
 """Have storage prepare the commit of a large load, between the operations of other clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from crescando.client.bulk.replace_steps import deletion_request

@@ -1,7 +1,5 @@
 """Stage the rows that the driver adds to a load; see `global_keys` and `repeated_keys`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.client.bulk.global_keys import KeyConflicts, resolve

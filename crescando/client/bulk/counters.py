@@ -1,7 +1,5 @@
 """Move identity counters past the keys that the commit of a load publishes; see `execution.claims`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Fill in the defaults and identity values of the rows that a worker stages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

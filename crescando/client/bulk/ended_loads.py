@@ -1,7 +1,5 @@
 """Recognise the refusals by which the routers report that a load has ended."""
 
-from __future__ import annotations
-
 from types import TracebackType
 
 from crescando.client.bulk.pin import TABLE_DROPPED

@@ -6,8 +6,6 @@ determines where each key ends up, and stages a *removal* for every other positi
 the workers' rows and stages them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -9,8 +9,6 @@ in the background, so that a caller who stops waiting does not leave them locked
 to settle its claims on identity counters, or that storage prepares.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Derive the rows that the commit of a load will write and replace, as the engine does at its position."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

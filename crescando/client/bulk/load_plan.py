@@ -1,7 +1,5 @@
 """What a bulk load stages, and which constraints its workers and its driver check."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Unlike `part_reader`, this does not resume on another replica: its caller starts again after any fault.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

@@ -6,8 +6,6 @@ the sub-range. The rows that the caller has already received are skipped, if the
 replica begins with the same ones. Otherwise the read fails. No row is ever missed or repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

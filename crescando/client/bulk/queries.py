@@ -1,7 +1,5 @@
 """The dispatcher behind `Pinned.table` and `Pinned.sql`, which sends every read to a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn, cast
 

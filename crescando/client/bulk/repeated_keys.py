@@ -4,8 +4,6 @@ Storage keeps the last row of a key, in which a worker has replaced each NULL wi
 earlier row of the load has a value there, the driver appends a merged row, which storage then keeps instead.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.client.bulk.load_plan import WAS_NULL, LoadPlan, RowChecks

@@ -9,8 +9,6 @@ Invariants:
 - Digests are stored, so a change to their computation would make the rerun of an earlier job fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """What the driver of a load with ``replace_where`` requests from storage before the commit."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.client.bulk.replace_where import ReplaceWhere

@@ -4,8 +4,6 @@ Such a load is an insert that fails on duplicate keys, and whose commit also exe
 binds the predicate once, so workers, replicas and every replay use the same values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

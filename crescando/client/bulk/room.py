@@ -1,7 +1,5 @@
 """Stop a transaction's load before it fills a storage process, which would refuse every client's writes."""
 
-from __future__ import annotations
-
 from crescando.client.execution.backend import Backend
 from crescando.client.futures.waiting import Steps
 from crescando.errors import MEMORY_FULL, MemoryFullError

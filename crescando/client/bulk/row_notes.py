@@ -4,8 +4,6 @@ They are the `LoadPlan.marks` and, under a global key, the rows' numbers in thei
 can go to different chunks. Compressed, they take a few bits for each row at most.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from itertools import pairwise

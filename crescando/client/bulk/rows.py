@@ -1,7 +1,5 @@
 """Vectorized set operations on rows of typed columns."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

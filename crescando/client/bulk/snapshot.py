@@ -4,8 +4,6 @@ Nothing here blocks or reads a clock. The client core routes the reads (`roles.c
 backend keeps the pin until it is released (`composition.backend.snapshots`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

@@ -10,8 +10,6 @@ A storage process that ends can preserve nothing, and the client therefore reads
 - Any rest up to the memory limit in a thread, before the holder of a shared directory exits.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Iterator, Mapping

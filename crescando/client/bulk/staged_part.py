@@ -1,7 +1,5 @@
 """A worker's side of a bulk load: check the rows of one partition, and send them to storage in chunks."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain

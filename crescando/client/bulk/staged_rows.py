@@ -1,7 +1,5 @@
 """Read back the winning rows of a load from storage, in bounded memory, for its driver to validate."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil

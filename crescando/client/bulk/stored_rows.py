@@ -3,8 +3,6 @@
 Storage finds a short list of values by itself. Otherwise, a long table is read in pages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Tickets and receipts are serialised for any channel the application chooses, so 
 A load's arguments are validated before anything is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, get_args
 

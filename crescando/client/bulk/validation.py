@@ -4,8 +4,6 @@ Workers check each row on its own. The driver locks the tables, and reads the st
 merge, it keeps only the hashes of the values that each key gains and loses; see `integrity.key_changes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np

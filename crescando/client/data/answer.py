@@ -1,7 +1,5 @@
 """`Answer`, the result that every read returns, and its conversion to Python, NumPy and data frames."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from html import escape
 from itertools import chain

@@ -4,8 +4,6 @@
 pyarrow is imported inside functions because it is slow to load.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from itertools import pairwise

@@ -5,8 +5,6 @@ loses the types of exceptions. So the class derives from the reader of the IPC f
 that format, which copies each batch once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """Converts result columns to the Arrow types that users see. A value that would change raises an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from itertools import accumulate, chain

@@ -1,7 +1,5 @@
 """Converts a column to an Arrow array of its stored values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

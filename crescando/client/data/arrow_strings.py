@@ -1,7 +1,5 @@
 """Format Arrow arrays as strings or JSON, for exports and for writes to string and JSON columns."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the types in the declaration of a function, as the store, SQL, Python, NumPy or Arrow name them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 from typing import get_args, get_origin

@@ -1,7 +1,5 @@
 """Converts the decimal columns that data frames represent as floats or integers, such as means."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any

@@ -6,8 +6,6 @@ that fails is split until the failing rows are known, and only a statement that 
 The function owns the arguments of each call, and its results are copied, so it may change or keep both.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass

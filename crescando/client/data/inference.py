@@ -1,7 +1,5 @@
 """Infers a table's schema from the dtypes or Python types of sample data, for ``create_table(like=...)``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import time, timedelta
 from decimal import Decimal

@@ -4,8 +4,6 @@ The columns never share memory with the input, so the caller may change it once 
 ``docs/reference/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

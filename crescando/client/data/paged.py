@@ -1,7 +1,5 @@
 """Holds a result as the pages in which it has arrived, so that a conversion copies each value only once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.compute.statement.shape import Column

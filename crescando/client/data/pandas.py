@@ -1,7 +1,5 @@
 """Builds the DataFrame of `Answer.to_pandas`. pandas is optional and imported on first use."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts what a caller passes as many sets of parameters into one sequence or mapping per set."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any

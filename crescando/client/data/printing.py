@@ -1,7 +1,5 @@
 """Helps a server to print large results without a Python object for each value."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

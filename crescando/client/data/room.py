@@ -1,7 +1,5 @@
 """Refuses to collect or convert a large result if the process has no memory for that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.client.data.paged import Page

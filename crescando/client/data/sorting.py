@@ -1,7 +1,5 @@
 """Sort the columns of a large result in the client, without converting their values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

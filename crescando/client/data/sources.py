@@ -6,8 +6,6 @@ pandas, Polars or Arrow's encodings. Python and NumPy input does not import pyar
 the conversion would cost more than the write.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A queue of result pages that overflows into a temporary file."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections import deque

@@ -1,7 +1,5 @@
 """`AnswerStream`, a result that is read page by page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, NoReturn, Self

@@ -1,7 +1,5 @@
 """The interface between the client API and a running cluster; `crescando.composition.backend` implements it."""
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol

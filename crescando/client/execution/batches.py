@@ -1,7 +1,5 @@
 """Requests that consist of several writes, which take effect at one log position."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

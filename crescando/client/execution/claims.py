@@ -4,8 +4,6 @@ A write *claims* its furthest key before it is sent, so the counter in the catal
 client then fails. It *settles* the claim once its outcome is known, which returns what it did not store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, cast
 

@@ -7,8 +7,6 @@ The sort order is also the engine's: NULL is first ascending and last descending
 equals 0.0, and strings compare by code point. Callers append tie-breaking keys to make it deterministic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter

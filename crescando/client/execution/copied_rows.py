@@ -1,7 +1,5 @@
 """What COPY needs beyond the table API: the values of default markers, and supplied identity values."""
 
-from __future__ import annotations
-
 from crescando.client.data.answer import Answer
 from crescando.client.execution.defaults import default_column, needs_sequence, sequence_defaults
 from crescando.client.execution.dispatcher import Dispatcher

@@ -1,7 +1,5 @@
 """What a session remembers of its use of sequences."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from crescando.catalog.sequences import Sequence, sequence_name, sequences_of

@@ -1,7 +1,5 @@
 """The values of omitted columns: defaults, which the client evaluates, and identity values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The promise of reads that the only replica executes without the log; see `Backend.scan_now`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

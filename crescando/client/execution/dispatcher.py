@@ -12,8 +12,6 @@ Invariants:
 - A forked child cannot use the session, because the store's threads stay with the parent.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from asyncio import AbstractEventLoop, _get_running_loop

@@ -4,8 +4,6 @@
 converts only the columns that turn out to be decimals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 A column that depends on a missing identity value stays NULL, and is computed once that value is known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any

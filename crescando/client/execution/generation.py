@@ -1,7 +1,5 @@
 """Fill in the identity values of a write, which may have to wait for a counter."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

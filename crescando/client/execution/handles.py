@@ -5,8 +5,6 @@ A wait that times out raises `DeadlineError` and can be repeated. An operation i
 replica has received it, and has a *result* once executed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable, Generator, Iterable, Sequence

@@ -6,8 +6,6 @@ An atomic session splits only above the size limit: it loads the parts into a fo
 writes of other sessions their place in the order. Single rows take a fast path, `RowPlan`.
 """
 
-from __future__ import annotations
-
 import secrets
 from asyncio import _get_running_loop
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 They have the format that storage processes send, so the usual merge combines local and stored results.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from functools import partial

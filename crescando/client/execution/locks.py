@@ -11,8 +11,6 @@ The holder must use `Dispatcher.unordered`, as this module does, since the sessi
 behind a write that waits for the lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Result pages may arrive in any order and have their own string dictionaries; mer
 Partial aggregates are combined with the engine's own arithmetic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat

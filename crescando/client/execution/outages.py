@@ -3,8 +3,6 @@
 The cached catalog may lack what another session has created, so only the cluster can confirm an absence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

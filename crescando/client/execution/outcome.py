@@ -1,7 +1,5 @@
 """Sums the row counts of a write's key ranges and operations into the `WriteResult` of its handle."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Copy statement parameters that are used after the call returns, when the caller may have changed them."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Wait for the check of a table's partitioner plug-in against its rows; see `composition.backend.partitioners`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.client.execution.dispatcher import Dispatcher

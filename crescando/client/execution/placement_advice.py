@@ -1,7 +1,5 @@
 """Finds the tables whose reads keep going to all partitions, although they name one value of some column."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The write that follows is the same with or without them. A process that fails or
 skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial

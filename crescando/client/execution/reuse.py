@@ -4,8 +4,6 @@ The switch is sent in the shape of each read, so it reaches the engine on every 
 share a program with those that may reuse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass

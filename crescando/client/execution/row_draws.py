@@ -3,8 +3,6 @@
 Storage derives a random value from the row. `client.transactions.buffer.repeated_rows` distinguishes equal ones.
 """
 
-from __future__ import annotations
-
 from crescando.client.execution.batches import BatchSource, writes_of
 from crescando.compute.statement.shape import Apply, Kind, Shape, Term
 from crescando.expressions.draws import DRAWS

@@ -1,7 +1,5 @@
 """Read, advance and set sequences by their stored names. None of this belongs to a transaction."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Stamps, by which a client learns without a scan whether a table has changed; see `JoinShape`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from crescando.compute.statement.shape import JoinShape, Kind

@@ -1,7 +1,5 @@
 """The dispatchers of subsessions, which have their own order of writes but use one session's backend."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, NoReturn, cast

@@ -1,7 +1,5 @@
 """Drops the temporary objects of a subsession that closes. Those of a client end with its membership."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

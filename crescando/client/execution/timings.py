@@ -1,7 +1,5 @@
 """Counts and elapsed times that only a client can measure, summed over all stores of the OS process."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

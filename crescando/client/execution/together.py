@@ -5,8 +5,6 @@ receive consecutive positions. A session can split them between two submissions,
 and the reads repeated, up to `ATTEMPTS` times; then `ConflictError` is raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.client.execution.backend import Backend

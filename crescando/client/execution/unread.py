@@ -9,8 +9,6 @@ Invariants:
 - `UnreadWrites.discard` runs in a finalizer, at any point of any thread, so it takes no client lock.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Recognize small writes without a request, from what storage has reported of its long tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.engine import preparing

@@ -1,7 +1,5 @@
 """The public interface of a change feed. It consumes the batches that a `Tap` queues in a `Subscription`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Self

@@ -5,8 +5,6 @@ upsert; if only the old one does, a removal. Subscriptions that differ only in t
 evaluated together, on arrays of (subscription, event) pairs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import chain

@@ -4,8 +4,6 @@ Unread changes are merged by key, unless each write must be its own batch. If th
 no reader is waiting, they are dropped and the reader receives a new snapshot.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ The tap holds a lease that makes the storage processes record the table's change
 their buffers can be merged exactly, whereas storage keeps only enough history to cover interruptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 

@@ -7,8 +7,6 @@ Invariants:
 - A wait that expires or is cancelled does not cancel the operation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """The promise of a data operation, which the backend completes in the store's thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ the block that releases it. That thread therefore hands over the whole *procedur
 passes an interrupt on to the procedure's next wait for the store, where a timeout could have ended it too.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

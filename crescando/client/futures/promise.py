@@ -8,8 +8,6 @@ Storing a result (`fulfil`, `fail`) is separate from running the callbacks (`not
 results can be stored before any waiter wakes.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

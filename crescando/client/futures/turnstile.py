@@ -1,7 +1,5 @@
 """Admit a few tasks at a time, in the order of their arrival, without blocking a thread."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from crescando.client.futures.promise import Promise

@@ -4,8 +4,6 @@ The logic of a request is written once, as a generator that yields promises (`St
 blocking and `wait_async` by awaiting. A timeout does not cancel the operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Sequence
 from threading import TIMEOUT_MAX, Lock
 from typing import Any, TypeVar

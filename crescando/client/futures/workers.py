@@ -4,8 +4,6 @@
 store, and it keeps idle threads for every session and transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

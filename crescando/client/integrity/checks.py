@@ -1,7 +1,5 @@
 """CHECK constraints: their stored form, and their evaluation on rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

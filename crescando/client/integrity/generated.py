@@ -1,7 +1,5 @@
 """Validates the definitions of generated columns, and computes them for existing rows."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey, columns_in

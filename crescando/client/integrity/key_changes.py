@@ -4,8 +4,6 @@ As in the validation of a new constraint, values are compared as seeded 64-bit h
 that the write adds and removes, and storage computes those of the stored rows, page by page.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

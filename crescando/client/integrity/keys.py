@@ -1,7 +1,5 @@
 """Unique keys that are computed from a row: by expressions, under a predicate, or with NULL as a value."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The errors that report violated constraints. Values are physical, one per column of the constraint."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

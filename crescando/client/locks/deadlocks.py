@@ -1,7 +1,5 @@
 """The errors that report a deadlock, and the statements that they name."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any

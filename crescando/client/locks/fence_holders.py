@@ -4,8 +4,6 @@ A fence is part of the catalog, so it can describe rows only roughly. Its holder
 that does not answer, such as a client of the previous release, is assumed to need all of its fence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The manager knows only hashes of names, and nothing of rows, so the other client
 thread answers, and must also reply to probes. Long questions and answers are therefore divided into parts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 SKIP LOCKED passes such rows in bulk. A result can miss a lock, so the other rows still need an attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from functools import partial
 

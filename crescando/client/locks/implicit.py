@@ -13,8 +13,6 @@ first, and has it examined again so that the holder can take it. If that keeps f
 the name, and the holder lists the locks once more.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import cast

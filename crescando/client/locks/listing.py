@@ -10,8 +10,6 @@ Example: a session of server A holds row 1, and sessions of server B wait for th
 3. The manager reports that party 7 of A blocks party 3 of B, which adds the row to the locks of the former.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Literal, NamedTuple

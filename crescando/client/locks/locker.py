@@ -12,8 +12,6 @@ Invariants:
 - `KeyboardInterrupt` can end a method anywhere. Repeating `close` releases everything.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Log the waits for locks that last, since no timer ends a forgotten transaction."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -10,8 +10,6 @@ Invariants:
 - It is repeated if either client reconnects, or if the leader changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field

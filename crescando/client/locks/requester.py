@@ -1,7 +1,5 @@
 """Request locks from the client's own queues or, where no right covers them, from the manager."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass
 from itertools import batched

@@ -1,7 +1,5 @@
 """The state that all locks of one client share, and the types that its parts pass to each other."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

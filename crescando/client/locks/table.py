@@ -8,8 +8,6 @@ Invariants:
 - A right is surrendered only after the writes that were sent under it without locks have their outcomes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial

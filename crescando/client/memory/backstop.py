@@ -1,7 +1,5 @@
 """Enforce the limit of the process on allocations that nothing has reserved or claimed."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ is admitted. If it then claims 20 MB for an array, `claimed_bytes` grows by that
 only memory that has been written, so the claim also counts as `unfilled_bytes` for a short time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """The guard of the work that a client does for a query; see `engine.guard`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import get_ident
 from traceback import clear_frames

@@ -3,8 +3,6 @@
 glibc maps large arrays apart from its heap, so they cannot reuse the pages that smaller ones have freed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from contextlib import suppress

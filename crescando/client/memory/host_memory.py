@@ -1,7 +1,5 @@
 """Read the memory limit of this process, and how much of it is free."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

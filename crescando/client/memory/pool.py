@@ -17,8 +17,6 @@ remains, it revokes the largest query.
 Writes reserve nothing, unless they lengthen many values. The margin that queries must leave is theirs.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

@@ -3,8 +3,6 @@
 The steps of a statement also run in the store's thread, which has no guard and must not wait.
 """
 
-from __future__ import annotations
-
 from crescando.client.memory.pool import POOL
 
 LOCKS_PER_CLAIM = 1 << 14

@@ -1,7 +1,5 @@
 """The statements that a transaction has queued, and the futures through which handles wait for them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@ Python runs signal handlers only in the main thread, where they can raise betwee
 therefore leaves such work to the store's thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.client.execution.dispatcher import Dispatcher

@@ -1,7 +1,5 @@
 """The isolation level and access mode of a transaction."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Literal

@@ -1,7 +1,5 @@
 """Execute the statements of a transaction, each as a generator that runs against its table's `Overlay`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial

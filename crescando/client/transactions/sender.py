@@ -1,7 +1,5 @@
 """Submit the operations of one transaction, to the log or to the transaction's snapshot."""
 
-from __future__ import annotations
-
 from asyncio import _get_running_loop
 from collections.abc import Collection, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A `Turn` holds back only the sessions that lock a table. Ordinary writes take no
 stops them; see `forks.fenced_attempts`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.client.execution.dispatcher import Dispatcher

@@ -1,7 +1,5 @@
 """Let a transaction continue with a new version of a table, if its rows and rules are unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ effect, and reports what it has learned; `follow_routes` then chooses again. For
 rows in a transaction is buffered until it has found row 10,001, and is then staged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum

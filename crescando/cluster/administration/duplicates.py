@@ -4,8 +4,6 @@ A changed partitioner plug-in can put a key in two key ranges, which no single r
 the keys of a snapshot and keeps only their hashes. A second pass compares the keys whose hashes repeat.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

@@ -6,8 +6,6 @@ each position completely. Retention is bounded, both there and here; a reader th
 `Missed` event.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A plan is a pure function of a Config, a change request and the estimated sizes 
 would be refused also has a plan, with the reason and no transfers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 

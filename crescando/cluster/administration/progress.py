@@ -1,7 +1,5 @@
 """The progress of a ring change, computed from the reports of its receivers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal

@@ -1,7 +1,5 @@
 """Read individual replicas, so that they can be compared."""
 
-from __future__ import annotations
-
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import rows_answer

@@ -5,8 +5,6 @@ is called again if the layout changes before the request reaches the log. A name
 ``"s2"`` refers to the process's current incarnation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal, get_args

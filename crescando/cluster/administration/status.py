@@ -3,8 +3,6 @@
 Everything but the leader, process liveness and transfer progress is derived from the Config.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType

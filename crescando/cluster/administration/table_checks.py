@@ -1,7 +1,5 @@
 """Complete a comparison of replicas: report the tables that it has missed, and search for duplicate keys."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace

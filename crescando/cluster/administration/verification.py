@@ -1,7 +1,5 @@
 """The result of a comparison of replicas (`routing.comparison`), as an administrator sees it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

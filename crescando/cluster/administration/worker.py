@@ -3,8 +3,6 @@
 Planning blocks for up to seconds, so it can run neither in the event loop nor in the caller's thread.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

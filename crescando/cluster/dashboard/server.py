@@ -3,8 +3,6 @@
 If sampling fails or is slow, the last sample is served and marked as stale.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import threading

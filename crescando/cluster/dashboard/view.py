@@ -1,7 +1,5 @@
 """Turn two consecutive `Health` samples into the dashboard's JSON document; None is an unknown figure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 

@@ -4,8 +4,6 @@ It prints a JSON line on standard output when it waits, is ready or has failed. 
 standard input closes, which means that the launcher has exited or is stopping the cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

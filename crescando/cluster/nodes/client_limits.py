@@ -1,7 +1,5 @@
 """Pass a cluster's ``[client]`` settings to remote clients, which have no cluster file, in `NodeStatus`."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 
 from crescando.roles.limits import ClientLimits

@@ -4,8 +4,6 @@ Parsing returns an immutable value; it starts nothing and resolves no addresses.
 rejected with the closest valid name, so a misspelled setting is never silently ignored.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -5,8 +5,6 @@ both directions, so a node that has missed changes is found even if all routers 
 exchanges, routers also record how far each storage node has logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable

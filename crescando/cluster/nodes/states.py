@@ -1,7 +1,5 @@
 """The life cycle of a node. This module performs no I/O; ``docs/reference/failures.md`` has the diagram."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping, Set
 from typing import NamedTuple

@@ -7,8 +7,6 @@ the same thread or task. The mark also distinguishes the jobs of a pool that giv
 A notebook runs each cell in another task and context, so there the block belongs to the thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

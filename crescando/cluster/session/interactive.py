@@ -1,7 +1,5 @@
 """The public API of serializable transactions; `client.serializable` implements them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Self

@@ -1,7 +1,5 @@
 """The public pinned snapshot, which adds queries to the parts and the lease of `bulk.pin`."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from crescando.client.bulk import pin

@@ -5,8 +5,6 @@ next statement binds against the new schema. The leader sends that catalog befor
 stable. Only if the leader changes meanwhile, it is polled afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ The configuration holds the catalog, the ring and the open loads. Pins and feed 
 messages too, so that every storage process acts on them at the same log position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
 from typing import Any, Protocol, TypeVar

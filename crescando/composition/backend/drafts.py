@@ -1,7 +1,5 @@
 """Send the messages of a transaction's draft; see `routing.drafts`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

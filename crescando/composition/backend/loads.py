@@ -3,8 +3,6 @@
 The rows and the commit are submitted as data operations, not here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import cast

@@ -1,7 +1,5 @@
 """The complete `Backend` of one session, and its orderly shutdown."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ permanent object. Being a catalog entry, a tombstone also invalidates the plans 
 It lasts until the name is created again, or the session ends. The cluster never receives one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import count
 

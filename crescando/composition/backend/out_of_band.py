@@ -1,7 +1,5 @@
 """Requests that go directly to a storage process or supervisor, bypassing the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

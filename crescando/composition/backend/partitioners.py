@@ -11,8 +11,6 @@ Invariants:
 - A store without such a table pays nothing: `ClientDriver._gate` is then None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

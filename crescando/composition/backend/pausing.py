@@ -6,8 +6,6 @@ outcomes, and checks again. So it stops between two such statements, however qui
 If the holder must wait for some other session, this one continues until the next pause.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

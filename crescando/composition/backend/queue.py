@@ -17,8 +17,6 @@ Invariants:
 - The loop takes a bounded number of operations per iteration, so that no client starves its other work.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, TimerHandle
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ may be in a log is never sent again. Held work fails with `NoQuorumError` at the
 if the routers are known to lack a majority. It is only accessed in the loop's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

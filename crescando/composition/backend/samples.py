@@ -1,7 +1,5 @@
 """Fetch a sample of a table's keys and ring positions from the storage processes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 

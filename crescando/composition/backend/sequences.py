@@ -12,8 +12,6 @@ until it is settled, and those that were not stored are then returned at once.
 Callers take values that are in the reserve. Only the store's thread exchanges messages about a counter.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ A kept pin does not expire; see `roles.storage.bulk.pins`. A timer repeats the r
 with each connection and each identity of the client, and withdraws it once the pin's object is garbage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property, partial

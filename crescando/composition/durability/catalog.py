@@ -1,7 +1,5 @@
 """Convert configurations and their catalogs to and from their stored form (`format.State`)."""
 
-from __future__ import annotations
-
 import dataclasses
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ a range snapshot. Either can read the checkpoints of the other. The manifest is 
 so an interrupted checkpoint leaves the previous one in effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import closing
 

@@ -5,8 +5,6 @@ stays valid until the marker, ``store.json``, names the new one, so recovery can
 is deleted only if recovery read it from this disk. Any other is kept for the operator (see `set_aside`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """File operations under one data directory, behind an interface that the simulator also implements."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

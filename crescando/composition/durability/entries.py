@@ -1,7 +1,5 @@
 """Convert statements, rows and load steps to and from their stored form (`format`)."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Any

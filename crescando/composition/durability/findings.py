@@ -1,7 +1,5 @@
 """Summarise the stored replicas of a cluster for `cluster.nodes.recovery.verdict`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from crescando.common.scopes import covers, cut

@@ -6,8 +6,6 @@ and a fixture in ``tests/composition/durability/stores``. Readers skip unknown l
 affect replay needs neither.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Struct

@@ -3,8 +3,6 @@
 They only save transfers (`engine.scan.former_rows`), so whatever can be read is used, and no damage matters.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

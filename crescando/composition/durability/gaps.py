@@ -7,8 +7,6 @@ leaves no gap after the log of a range's owner, because of these invariants of `
 - A load commits only after every owner has logged that it has all chunks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

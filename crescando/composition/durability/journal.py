@@ -5,8 +5,6 @@ that stops the engine is therefore never replayed. A checkpoint is due when the 
 to replay (`spec.Durability`); the disk's thread writes it from a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from math import inf

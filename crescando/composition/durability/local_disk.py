@@ -8,8 +8,6 @@ Invariants:
   the identity and length of each log segment that is being appended to.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

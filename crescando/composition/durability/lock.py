@@ -5,8 +5,6 @@ is relative to it. Windows has no such descriptors, but it refuses to remove or 
 lock file in it is open.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

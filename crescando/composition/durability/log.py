@@ -9,8 +9,6 @@ Invariants:
 - The first configuration change of a segment has all tables, so reading can begin at any segment.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from bisect import bisect_left, bisect_right

@@ -1,7 +1,5 @@
 """``log-ends.json``: how far a router has seen each storage node log, which exposes a later rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

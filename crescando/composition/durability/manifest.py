@@ -1,7 +1,5 @@
 """The manifest, which describes the current checkpoint of a directory and has a checksum of its own."""
 
-from __future__ import annotations
-
 from zlib import crc32
 
 import msgspec

@@ -1,7 +1,5 @@
 """The disk of a node, which the cluster can do without, and whose condition it therefore monitors."""
 
-from __future__ import annotations
-
 import shutil
 from collections import deque
 from collections.abc import Iterator

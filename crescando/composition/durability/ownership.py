@@ -1,7 +1,5 @@
 """Create the files of a data directory with its owner, group and permissions, under any user."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Read the Parquet files of a backup, or of a checkpoint of formats 1 to 7."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 from zlib import crc32

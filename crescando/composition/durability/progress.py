@@ -1,7 +1,5 @@
 """Report the progress of a long opening, recovery, backup or restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.common.clock import time

@@ -8,8 +8,6 @@ Recovery writes those receipts to the file `OUTCOMES` of the old generation, jus
 Each client has opened the file in advance, so it can read it however many holders have followed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 

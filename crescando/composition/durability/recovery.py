@@ -12,8 +12,6 @@ Invariants:
 - Recovery only reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple

@@ -5,8 +5,6 @@ match and the strings that they compute, neither of which the log shows. Records
 only while their writes have a cost that their size bounds; a batch ends after a record with any other write.
 """
 
-from __future__ import annotations
-
 import heapq
 from array import array
 from bisect import bisect_left, bisect_right

@@ -1,7 +1,5 @@
 """``roster.json``: the latest roster that a node knows and, on a router, the latest owners of the rows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

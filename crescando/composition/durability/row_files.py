@@ -5,8 +5,6 @@ A checkpoint keeps the earlier extents whose bytes have not changed, unless most
 The files therefore take at most twice the space of their content.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from zlib import crc32

@@ -5,8 +5,6 @@ the operations on its ranges, so each range is taken from the replica with the h
 every write that any other has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.composition.durability import format as stored

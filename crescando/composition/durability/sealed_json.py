@@ -3,8 +3,6 @@
 It is the object's last member, and covers the bytes before it. Files of earlier releases have none.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 _MEMBER = b',"crc32":'

@@ -3,8 +3,6 @@
 `directory` moves unread generations, and copies torn log segments, to ``set-aside/``. Nothing deletes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

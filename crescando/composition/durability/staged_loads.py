@@ -5,8 +5,6 @@ large one are *unsaved* until a checkpoint has their staged segments, which the 
 reports a load complete only while none of its chunks is unsaved.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 

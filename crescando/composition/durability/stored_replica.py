@@ -1,7 +1,5 @@
 """Read one storage process's directory, and determine which log positions its files cover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.common.logs import get_logger

@@ -7,8 +7,6 @@ affinity mask, and the helper restores the mask once awake, unless something els
 platforms this does nothing.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -3,8 +3,6 @@
 They affect the whole program, so the library leaves it to the application to apply them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

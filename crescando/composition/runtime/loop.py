@@ -4,8 +4,6 @@ All cores of a store run in this loop, one turn at a time. User threads and scan
 to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

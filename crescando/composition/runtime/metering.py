@@ -5,8 +5,6 @@ methods are wrapped from outside. Metering is optional, because two clock readin
 message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import process_time_ns, thread_time_ns
 from typing import Any

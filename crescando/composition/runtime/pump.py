@@ -4,8 +4,6 @@ Embedded stores, network nodes and the simulator differ only in the transport, s
 they supply.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import traceback

@@ -5,8 +5,6 @@ threads, because the standard executor refuses work once the interpreter begins 
 never closed still has to execute its pending operations.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """The buffers of `segment_format`, which are copied in pieces so that none exists twice in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 

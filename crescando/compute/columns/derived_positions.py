@@ -4,8 +4,6 @@ A key never changes and alone determines the position (`compute/statement/partit
 save the memory wherever the computation is cheap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

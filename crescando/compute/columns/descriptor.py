@@ -7,8 +7,6 @@ Invariants:
 - The owner clears a descriptor before it replaces an array. A kernel refuses a cleared descriptor.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 import msgspec

@@ -11,8 +11,6 @@ Invariants:
   when complete, so a race merely builds them twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ of later strings, which makes their lookups slower. That needs no lock: a slot i
 and was free when the earlier strings were added. The row kernels always ignore such slots.
 """
 
-from __future__ import annotations
-
 import weakref
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The NumPy dtype in which each column type is stored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -7,8 +7,6 @@ A segment snapshot shares its columns with the segment. Appending leaves the exi
 segment must copy a shared column before it overwrites any of them.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

@@ -8,8 +8,6 @@ The first values choose `base` and `scale`. If later ones do not fit, the segmen
 greater width or a finer scale, which can happen only a few times. If none fits, it uses a plain array.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -5,8 +5,6 @@ sign. A single limb can be any int64, and numbers of up to 18 digits always have
 values cost one NumPy operation. Limbs of length 1 are broadcast.
 """
 
-from __future__ import annotations
-
 from itertools import zip_longest
 from math import isqrt
 from typing import Any

@@ -4,8 +4,6 @@ The allocator reuses memory whose pages are already resident, so a large array g
 its own, whose pages become resident only when written.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Callable, Generator
 from contextlib import suppress

@@ -7,8 +7,6 @@ several times as fast as it sorts indexes. Short runs are combined into blocks t
 The sort is stable. NULL is lowest, NaN is above +inf, -0.0 equals 0.0, and strings compare by their bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple, Protocol
 

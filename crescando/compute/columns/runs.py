@@ -5,8 +5,6 @@ Adjacent rows of a chunk form a run in both. Stored row by row, the two columns 
 memory as the rows themselves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -5,8 +5,6 @@ an array share one scale, at most 18. Every result is exact or correctly rounded
 overflows.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

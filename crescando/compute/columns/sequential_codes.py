@@ -6,8 +6,6 @@ column stores one bit per row and a base code per 64 rows, about a fifth of a by
 With too many of these, the segment falls back to plain codes. NULL rows decode to an arbitrary valid code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

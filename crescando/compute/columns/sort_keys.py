@@ -5,8 +5,6 @@ exact values, never after rounding. A comparison of a column with a constant bec
 order keys, which is all that a predicate index needs.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

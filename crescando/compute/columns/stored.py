@@ -3,8 +3,6 @@
 Reading validates whatever a kernel uses as an index or a length, since kernels do not check bounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

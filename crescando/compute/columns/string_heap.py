@@ -6,8 +6,6 @@ in bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is 
 Every method that copies strings claims their bytes first; see `engine.guard`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any, overload

@@ -10,8 +10,6 @@ integer and decimal sums for overflow, and rounds float sums, once, so that they
 Wide decimals are summed in base 10**9 instead, in units of ``10**-wide_sums.POINT``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from functools import lru_cache

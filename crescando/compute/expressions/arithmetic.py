@@ -7,8 +7,6 @@ Each function returns the result and an error `Cause` per row, or None if no row
 already failed may hold any data; the caller discards the errors that they produce.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from decimal import ROUND_DOWN, ROUND_HALF_UP, Context, Decimal
 from typing import Any

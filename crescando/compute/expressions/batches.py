@@ -4,8 +4,6 @@ Nothing is estimated. All rows are tried at once, and an allocation that is too 
 (`engine.guard`). The result is the same for any division of the rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import numpy as np

@@ -5,8 +5,6 @@ its meaning when Python is upgraded. The results are those of `str.upper`, `str.
 Python 3.11. ASCII strings need no table, so the tables are decoded on first use.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

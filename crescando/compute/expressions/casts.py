@@ -4,8 +4,6 @@ A cast is exact if the target type can hold the number. Otherwise it rounds once
 reports an error for that row.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ Converting once per batch lets a predicate be evaluated for many operations by a
 Python call per operation. The conversion also checks the parameters' types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby

@@ -5,8 +5,6 @@ Results outside the years 1 to 9999 are row errors. NULL and failed rows may hol
 raise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

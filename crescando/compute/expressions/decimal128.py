@@ -1,7 +1,5 @@
 """Converts columns of wide decimals from and to Arrow's decimal128, without Python objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

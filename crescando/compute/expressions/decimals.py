@@ -6,8 +6,6 @@ needs more digits is an OVERFLOW error for its row, and is never rounded to fit.
 float64; casts to decimals and ``round`` round ties away from zero. NULL and failed rows may hold any data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import ROUND_HALF_UP, Context, Decimal

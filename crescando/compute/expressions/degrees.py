@@ -1,7 +1,5 @@
 """Trigonometric functions in degrees. As in PostgreSQL, each is scaled to be exact at 30, 45 or 60."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

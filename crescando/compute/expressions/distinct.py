@@ -4,8 +4,6 @@ Rows share an id only if all their values are equal, where NULL equals NULL, NaN
 -0.0. Ids follow the sort order of the integer keys, not the order of the rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

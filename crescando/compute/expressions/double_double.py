@@ -4,8 +4,6 @@ The C library's functions differ between platforms in the last bit, which would 
 uses only operations that IEEE 754 defines exactly. Changing their order changes what a replay computes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from decimal import Context

@@ -4,8 +4,6 @@ Each is computed to more than 70 bits and rounded once. Outside its domain, a fu
 The caller suppresses NumPy's warnings.
 """
 
-from __future__ import annotations
-
 import math
 from decimal import Context
 from fractions import Fraction

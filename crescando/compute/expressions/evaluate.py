@@ -14,8 +14,6 @@ A failure such as division by zero is a per-row value, so results do not depend 
 `compute/scalar/` implements the same rules for single rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Splits floats into digits in base 2**32, whose sums are exact, and rounds those sums."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

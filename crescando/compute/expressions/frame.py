@@ -4,8 +4,6 @@ A frame can hold all rows of a source with one operation's parameters, or arbitr
 The evaluator treats both the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Protocol
 

@@ -6,8 +6,6 @@ integers would wrap. Each call is small enough for one thread, and global settin
 A compiled program owns buffers, so a thread takes it out of the cache while running it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

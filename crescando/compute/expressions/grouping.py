@@ -7,8 +7,6 @@ results of several scopes likewise, with `merge_groups`.
 NULL forms a group, NaN equals NaN, and -0.0 equals 0.0. The order of groups is unspecified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

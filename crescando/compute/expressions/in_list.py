@@ -4,8 +4,6 @@ List items are converted exactly to the tested value's order keys, so IN agrees 
 including NaN, both zeros, long strings, and int64 against float.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, Mask, key_intervals, order_keys

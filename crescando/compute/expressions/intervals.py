@@ -1,7 +1,5 @@
 """Vectors of intervals as months, days and microseconds, and their conversions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A part is a `Slices` with one string per row, or a single one for all rows. Its 
 in use, because `joined` copies it. Every function claims its result before it builds it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Vectorised conversions between instants and local times. NULL and failed rows may hold any data."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import numpy as np

@@ -4,8 +4,6 @@
 pattern, one Python string at a time, and is the fallback.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any

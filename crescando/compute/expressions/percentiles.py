@@ -1,7 +1,5 @@
 """Computes ``percentile_cont`` and ``percentile_disc`` from weighted values, with PostgreSQL's roundings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 The error is below one unit in the last place, and a result that float64 can represent is exact.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

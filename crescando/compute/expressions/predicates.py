@@ -8,8 +8,6 @@ three-valued logic. numexpr compares only what it compares exactly: integers of 
 ranks, and floats with explicit NaN tests. NumPy evaluates every other leaf to a Boolean operand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Such strings are mostly distinct, as in ``md5(id::text)``, so hashing them would cost more than each function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Convert stored values (days, microseconds, scaled integers) to Python dates, datetimes and decimals."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

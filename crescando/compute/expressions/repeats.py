@@ -4,8 +4,6 @@ Each occurrence of a constant is a parameter of its own, so equal expressions ar
 the same `skeleton`, and the same values in its parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple

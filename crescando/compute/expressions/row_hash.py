@@ -9,8 +9,6 @@ Old log records have the operator ``row_hash``, in which a string enters as the 
 digest. The log stores both operators, so the results of neither may change.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Find many integers in a short sorted list."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64

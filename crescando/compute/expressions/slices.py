@@ -1,7 +1,5 @@
 """`Slices`, the form in which kernels read the strings of a value, and the casts that read plain numbers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

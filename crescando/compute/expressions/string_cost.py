@@ -4,8 +4,6 @@ The scan uses the chunks (through `string_work`) to pause often. `batches` bound
 One unit of cost is one byte of a result or one byte comparison of a pattern search.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Any
 

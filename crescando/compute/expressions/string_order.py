@@ -9,8 +9,6 @@ ranks a larger one only to index the range predicates of many operations.
 Benchmark for the thresholds: ``bench-functions``.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute import kernels

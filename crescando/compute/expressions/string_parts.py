@@ -4,8 +4,6 @@ Each function returns None for the arguments that it does not handle, which leav
 single values. A search compares bytes, since UTF-8 can only match at the start of a character.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import prod
 from typing import Any

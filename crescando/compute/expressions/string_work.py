@@ -4,8 +4,6 @@ This binds `string_cost.partition` to the evaluator. `scan.cycle` splits a block
 are chunks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.compute.columns.sort_keys import I64

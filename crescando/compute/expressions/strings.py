@@ -5,8 +5,6 @@ results get a new dictionary. Positions and lengths count code points. LIKE has 
 and casts from strings are strict. `compute.functions.strings` defines the functions that use them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the rows whose order a further sort key decides, so that a costly key is computed only for those."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

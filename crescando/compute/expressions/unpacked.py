@@ -3,8 +3,6 @@
 Operators and sums pass such vectors on, so an intermediate result is never packed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from math import gcd

@@ -7,8 +7,6 @@ Invariants:
 - Arrays are shared between values, so a consumer never modifies them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

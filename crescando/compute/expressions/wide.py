@@ -4,8 +4,6 @@ Each returns None for values that it cannot handle, and the evaluator then compu
 evaluator also applies the NULLs and errors of the arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP
 from functools import partial, reduce

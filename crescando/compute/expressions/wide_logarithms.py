@@ -4,8 +4,6 @@ They are computed to about 24 digits after the point, and again with more where 
 rounding. If a number is too long, the result is None, and the caller uses the function for single values.
 """
 
-from __future__ import annotations
-
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import cache

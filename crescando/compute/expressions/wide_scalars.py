@@ -1,7 +1,5 @@
 """Casts and arithmetic on single wide decimals, with PostgreSQL's scales. `wide` has the vectorised forms."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from decimal import Decimal

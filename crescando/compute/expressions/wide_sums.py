@@ -3,8 +3,6 @@
 A *place* is a decimal exponent plus `POINT`, and so never negative.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Converts between vectors of stored arrays and of their elements. `catalog.datatypes.arrays` has the format."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The vectorised forms of the functions in `arrays` that reports apply to every row or group."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.catalog.datatypes.arrays import array_type

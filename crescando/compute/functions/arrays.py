@@ -1,7 +1,5 @@
 """The functions of arrays. Most take any type of array, so `sql.postgres.families.arrays` binds them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Hashable, Iterable
 from decimal import Decimal

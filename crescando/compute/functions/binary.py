@@ -1,7 +1,5 @@
 """Functions of bytes, and their conversions from and to strings."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

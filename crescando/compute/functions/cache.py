@@ -13,8 +13,6 @@ Invariants:
 - A result's string and data are stored before its state, and read after it.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """Checks of the computed arguments of a query's clauses."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from crescando.compute.functions.registry import define

@@ -3,8 +3,6 @@
 Only reads may use those that depend on the host's libraries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Date and timestamp functions. A timestamp with a time zone is evaluated in UTC."""
 
-from __future__ import annotations
-
 import operator
 from calendar import monthrange
 from collections.abc import Callable

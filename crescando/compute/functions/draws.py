@@ -1,7 +1,5 @@
 """Turns hashes into random values. `expressions.draws` describes where the hashes come from."""
 
-from __future__ import annotations
-
 import struct
 from decimal import Decimal
 from hashlib import blake2b, shake_128

@@ -1,7 +1,5 @@
 """Roots, powers, logarithms and trigonometry of floats, with PostgreSQL's errors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import signature
 from typing import Any

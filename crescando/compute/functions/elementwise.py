@@ -5,8 +5,6 @@ element, ``$1`` the first further argument, ``name/n`` an operator with n argume
 Views and checks store it, so the notation is permanent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial

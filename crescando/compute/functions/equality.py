@@ -1,7 +1,5 @@
 """The function through which values are compared, if equal ones can be stored differently."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes import TYPES

@@ -3,8 +3,6 @@
 The operators have the names of its functions, so that it can read the definition of a check or view.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

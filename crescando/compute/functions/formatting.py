@@ -1,7 +1,5 @@
 """Functions that assemble and quote strings. The binder converts arguments of other types to strings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import partial

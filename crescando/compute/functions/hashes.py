@@ -3,8 +3,6 @@
 They are Bob Jenkins's public-domain lookup3. The same code takes integers, and arrays of uint64.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import partial
 from typing import Any

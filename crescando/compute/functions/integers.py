@@ -1,7 +1,5 @@
 """The functions of integers whose result depends on the width of their type in PostgreSQL."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Functions of intervals and times of day."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

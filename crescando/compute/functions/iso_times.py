@@ -4,8 +4,6 @@ These are ``2024-02-29``, optionally followed by a space or ``T`` and ``01:02:03
 digits, and ``Z``, ``+05`` or ``+05:30``. Any other string is declined.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

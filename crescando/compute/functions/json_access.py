@@ -1,7 +1,5 @@
 """The functions that extract parts of JSON documents, and the casts to ``json``, ``jsonb`` and ``uuid``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

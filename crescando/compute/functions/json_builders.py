@@ -1,7 +1,5 @@
 """The functions that build JSON. They take SQL values in their text form, with PostgreSQL's spacing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 A row that exceeds a limit, or has an invalid key, is declined, so that the scalar form reports its error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ The digits are read from the document. Evaluating each operator by itself would 
 of mostly distinct strings, which costs several times as much as finding the member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The functions that return a changed JSON document."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes import json

@@ -1,7 +1,5 @@
 """Equality, order and containment of ``jsonb``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from decimal import Decimal
 from functools import lru_cache

@@ -5,8 +5,6 @@ Its arguments are the keys (none for an array), a *layout*, and the members. A l
 ``jsonb`` yields that type's text form, provided that the members of the kind ``json`` have it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The documents are split into tokens, the fields of each object are sorted, and the tokens are joined again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

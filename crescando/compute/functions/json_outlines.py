@@ -3,8 +3,6 @@
 An outline is cached like the result of a function, so documents with the same layout share it.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute import kernels

@@ -4,8 +4,6 @@ A document's signature (see `signatures`) has the scalars below the pattern's to
 with its nearest key. All patterns with the same top-level keys share it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests whether strings are JSON, and whether its keys are unique."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes import json

@@ -3,8 +3,6 @@
 They need the compiled kernels, and return None without them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The twins of ``to_char`` and ``to_number``, ``localized_NAME``, whose last argument is a `Formats`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ A product of floats is exactly the sum of its rounded value and its error. Stora
 so subtracting the product of the means loses nothing, however far the values are from zero.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The strings of PostgreSQL's ``money``, in dollars and cents."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 

@@ -1,7 +1,5 @@
 """Operators and functions of ``inet`` and ``cidr``."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from crescando.catalog.datatypes.networks import Address

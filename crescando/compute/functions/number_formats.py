@@ -1,7 +1,5 @@
 """``to_char`` and ``to_number`` for numbers."""
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

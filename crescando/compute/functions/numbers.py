@@ -1,7 +1,5 @@
 """Numeric functions. Except for ``sqrt`` and ``power``, they are exact on integers and decimals."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

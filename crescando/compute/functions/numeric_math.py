@@ -3,8 +3,6 @@
 It chooses a scale from an estimate of the result's magnitude, for at least 16 significant digits.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Matches strings against a list of LIKE patterns or regular expressions, with one pass for many of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -11,8 +11,6 @@ Invariants:
   permanent, since an engine may still be running a statement that its client has abandoned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ A *shape* says how a text form is converted. It is a kind of ``json_of``, ``"boo
 ``{"row": [[name, shape], ...]}``. Views store it as JSON, so the notation is permanent.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from json import loads
 from typing import Any

@@ -1,7 +1,5 @@
 """The vectorised forms of `records`: builds the text forms of rows, and splits them into fields."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.catalog.datatypes import STORED_AS

@@ -1,7 +1,5 @@
 """Row values in PostgreSQL's text form."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, timedelta

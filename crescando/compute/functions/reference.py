@@ -1,7 +1,5 @@
 """The manual's tables of functions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.compute.functions.registry import (

@@ -4,8 +4,6 @@ Built-in operators are cheaper on all rows. A function plug-in has an unknown co
 for each row on which it fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

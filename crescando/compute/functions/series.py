@@ -1,7 +1,5 @@
 """Estimates and computes ``generate_series`` for many rows at once, such as the months of each contract."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

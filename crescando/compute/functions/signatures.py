@@ -3,8 +3,6 @@
 Operations with different constants share the *signatures*, and each decodes only the values that pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The error function and the gamma function. They use the host's library, so only reads may call them."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Single stored values: decimals as scaled integers, dates as days, timestamps as microseconds."""
 
-from __future__ import annotations
-
 import math
 from fractions import Fraction
 from typing import Any

@@ -4,8 +4,6 @@ Lengths count code points. A result that would grow beyond `STRING_LENGTH_MAX` i
 it is allocated.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from functools import lru_cache, partial

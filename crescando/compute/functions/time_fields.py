@@ -1,7 +1,5 @@
 """``extract`` and ``date_part`` with any unit. The binder uses faster operators for the usual literals."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

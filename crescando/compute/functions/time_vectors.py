@@ -3,8 +3,6 @@
 A function returns None, for the scalar implementation, unless its unit, pattern and zone are valid constants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import reduce
 from typing import Any

@@ -1,7 +1,5 @@
 """PostgreSQL's functions of dates and timestamps. The argument `zone` is the definition of a time zone."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

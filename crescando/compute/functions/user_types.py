@@ -1,7 +1,5 @@
 """The functions of enums and domains. The last argument of the former is an `EnumType.argument`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The fields of UUIDs, as RFC 9562 lays them out."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Applies a `Function` to whole columns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import islice

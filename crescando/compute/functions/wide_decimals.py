@@ -1,7 +1,5 @@
 """The functions of wide decimals. `expressions.wide` has their vectorised forms."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decimal

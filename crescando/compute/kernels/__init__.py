@@ -16,8 +16,6 @@ Invariants:
   They release the GIL, except for brief ones such as those of `rows`, `data_rows` and `sorting`.
 """
 
-from __future__ import annotations
-
 from types import ModuleType
 from typing import Any, Literal
 

@@ -4,8 +4,6 @@ Every argument and result is an int64. numba frees an array after its last use, 
 array that the caller holds or that is used again later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

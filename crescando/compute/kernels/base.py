@@ -1,7 +1,5 @@
 """The `kernel` marker and the array types that kernels use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

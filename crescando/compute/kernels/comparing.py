@@ -8,8 +8,6 @@ ones left; a *union* is an OR of such sequences. A test whose column is None is 
 With `zones`, the compiled versions omit each test that the ends of a zone decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Columns are passed by address, so one signature serves every combination of enco
 wrappers keep the arrays alive, and no load reaches beyond the requested rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from typing import Any

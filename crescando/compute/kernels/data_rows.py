@@ -3,8 +3,6 @@
 It has no NumPy version; the server's general encoders are its specification.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 BOOLEAN, INTEGER, FLOAT, DECIMAL, DATE, TIMESTAMP, INSTANT, STRING, UUID, WIDE_DECIMAL = range(10)

@@ -4,8 +4,6 @@ Each helper writes at an address, and returns the address after its output, or `
 leaves to the general encoders. The kernel keeps the GIL, since callers pass a bounded slice of a result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A matrix holds magnitudes, with a row for each limb of `columns.limbs` and a col
 work on one number: an array of limbs, and the count of those that are significant, which is 0 for zero.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

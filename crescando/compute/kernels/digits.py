@@ -1,7 +1,5 @@
 """The NumPy versions of the kernels that hash, print or parse strings, which are slices of a heap."""
 
-from __future__ import annotations
-
 import hashlib
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The numba version of `crescando.compute.kernels.digits`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

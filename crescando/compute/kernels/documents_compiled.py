@@ -8,8 +8,6 @@ in three bytes, and the *tag* of the member that ends there: a hash of its key, 
 A helper that skips a token returns the offset after it, or `DECLINED`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

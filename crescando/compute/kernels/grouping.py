@@ -1,7 +1,5 @@
 """NumPy versions of the kernels that group, renumber and scatter rows by small integer keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

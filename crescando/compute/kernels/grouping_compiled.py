@@ -1,7 +1,5 @@
 """The numba versions of `crescando.compute.kernels.grouping`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 `valid` is empty if a column has no NULL. Otherwise, the word `null` stands for one.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The numba version of `crescando.compute.kernels.hashing`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

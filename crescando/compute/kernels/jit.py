@@ -1,7 +1,5 @@
 """Helpers that declare compiled kernels. Importing this module imports numba."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

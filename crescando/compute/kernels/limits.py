@@ -1,7 +1,5 @@
 """NumPy version of the kernel that applies the limits of reads to their matches."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.kernels.base import I64, kernel

@@ -1,7 +1,5 @@
 """Logarithms of numerics. The NumPy version, which also has the method, is `expressions.wide_logarithms`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

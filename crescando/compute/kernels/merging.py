@@ -4,8 +4,6 @@ An array of numbers that has one element stands for that value in every row, and
 all rows in order.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.kernels.base import I64, kernel

@@ -1,7 +1,5 @@
 """The numba version of `crescando.compute.kernels.merging`."""
 
-from __future__ import annotations
-
 import numpy as np
 from numba import types
 

@@ -4,8 +4,6 @@ A column *value* is stored as the narrow *number* ``(value - base) / scale``. Th
 and the ``widen`` functions decode.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The numba versions of `crescando.compute.kernels.packing`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

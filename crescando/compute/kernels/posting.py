@@ -3,8 +3,6 @@
 The index is a bitmap over a dense range of constants, with a *posting list* of operations for each set bit.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.kernels.base import I32, I64, U64, kernel

@@ -1,7 +1,5 @@
 """The numba version of `crescando.compute.kernels.posting`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -6,8 +6,6 @@ or interval. Rows are in ascending order, so the results for parts of a block ca
 sorting.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -9,8 +9,6 @@ matching rows and each one's index entry. An entry's posting list is
 bitmap `bits`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

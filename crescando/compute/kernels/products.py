@@ -1,7 +1,5 @@
 """The NumPy version of the kernel that multiplies floats without a loss (Dekker, 1971)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The numba version of `crescando.compute.kernels.products`."""
 
-from __future__ import annotations
-
 from numba import types
 
 from crescando.compute.kernels.jit import compiled, inlined, readable

@@ -3,8 +3,6 @@
 Nothing checks an address or an index. The scan's binding and its table states keep the memory alive.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The parts of the kernel of `programs` that read stored columns: zones, tests and loads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -9,8 +9,6 @@ places. Arithmetic wraps around. A truth value is a *mask*, with all bits set or
 each member. A *slot* is an index into the arguments of an execution.
 """
 
-from __future__ import annotations
-
 ROW_BITS = 20
 """A row's *place* is ``segment << ROW_BITS | row``."""
 

@@ -8,8 +8,6 @@ Invariant: `_prepare_map` decides exactly as the compiled version does. Enlargin
 discards its contents, so whichever version continues the scan must rebuild it.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf, prod
 

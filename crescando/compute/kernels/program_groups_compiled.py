@@ -4,8 +4,6 @@ Groups are numbered in order of appearance. Their map is addressed by the keys w
 is small for the number of rows, and is a hash table otherwise. A program thus needs no bounds on its keys.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

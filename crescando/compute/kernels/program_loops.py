@@ -1,7 +1,5 @@
 """The vectorized loops and memory access of the kernels that run programs. Importing it imports numba."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ its input registers. It returns the target register, whose length is the new num
 neither. To suspend the scan, it sets `STATUS`; the instruction then runs again unless Python skips it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

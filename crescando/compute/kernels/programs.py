@@ -5,8 +5,6 @@ give the same results, but not the same `WORK`. This one ignores alternatives an
 runs one scan after the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

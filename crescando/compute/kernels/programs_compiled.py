@@ -1,7 +1,5 @@
 """The compiled version of `crescando.compute.kernels.programs`; see `program_format`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

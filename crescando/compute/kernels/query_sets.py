@@ -5,8 +5,6 @@ column at a time; a row's *parent* is its group number from the preceding column
 LIKE patterns at once for `expressions.patterns`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The numba versions of `crescando.compute.kernels.query_sets`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """NumPy versions of the kernels that rank integer keys, and that reduce or list the entries of groups."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.kernels.base import I64, U8, kernel

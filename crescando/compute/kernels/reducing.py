@@ -4,8 +4,6 @@ The scan calls each through `kernels.selected`, which may substitute its version
 A *limb* is a 32-bit digit of an exact sum (`expressions.aggregate`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

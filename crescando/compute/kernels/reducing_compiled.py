@@ -1,7 +1,5 @@
 """The numba versions of `crescando.compute.kernels.reducing`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

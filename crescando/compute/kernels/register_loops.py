@@ -4,8 +4,6 @@ LLVM does not vectorize loops over such addresses by itself. It does lower expli
 Each loop rounds its number of elements up to a multiple of `STEP`, so its arrays need that much room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ A kernel reaches a segment or dictionary through its *descriptor*: an int64 arra
 encodings of its arrays, with the fields below. An address of 0 means that there is no such array.
 """
 
-from __future__ import annotations
-
 # A segment. `KEYED_ROWS` is the row count up to which the locator's fields are valid, or -1.
 N_COLUMNS, CAPACITY, ALIVE, KEYED_ROWS = range(4)
 N_BUILT, BUCKET_SHIFT, RUN_SHIFT, STARTS, FINGERPRINTS, RUNS, SLOTS, SLOT_MASK, COLUMNS = range(4, 13)

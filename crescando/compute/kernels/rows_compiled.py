@@ -10,8 +10,6 @@ A request is a MessagePack array. For a table it starts with these items:
 its value is its address. The kernels keep the GIL: they are brief, and no thread can free an array meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Strings are ordered bytewise, so a prefix sorts before its extensions. The searc
 eight bytes as integers, so that most steps do not read the heap.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 Many searches advance in lockstep, so that their cache misses overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ decodes to ``bases[r // 64]`` plus the number of set bits in that word up to and
 any other code are *exceptions*, which `compute.columns.sequential_codes` keeps in lists sorted by row.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.kernels.base import I32, I64, U64, Mask, kernel

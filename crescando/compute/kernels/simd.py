@@ -7,8 +7,6 @@ them (a gather of sixteen words dominates the cost), and otherwise to equivalent
 64-bit keys and bitmap words are read as two 32-bit halves, which assumes a little-endian machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

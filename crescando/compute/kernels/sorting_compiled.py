@@ -7,8 +7,6 @@ A *key* is a tuple: the values, the validity or an empty mask, the heap and offs
 the number of bytes to ignore at the end of each string, and 1 for ascending or -1 for descending order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ empty `valid` mask (`NO_MASK`) means that no row is NULL. The codes of NULL rows
 offsets, see `string_offsets`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

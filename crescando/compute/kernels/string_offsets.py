@@ -10,8 +10,6 @@ function here accepts both:
 Both layouts also record the end of the last string, as the start of the next unused code.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 The offset layout is known at compile time, so the tests of ``offsets.itemsize`` cost nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

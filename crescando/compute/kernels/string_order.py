@@ -4,8 +4,6 @@ The strings are slices of a heap, as in `strings`, or codes with the offsets of 
 sorts before its extensions.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

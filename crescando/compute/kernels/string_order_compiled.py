@@ -1,7 +1,5 @@
 """The numba versions of `crescando.compute.kernels.string_order`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ A dictionary's hash table uses linear probing, starting at the hash's upper half
 marks a free slot. A matching tag is always confirmed by comparing bytes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 Input arrays are declared read-only, because arrays received from the network are.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

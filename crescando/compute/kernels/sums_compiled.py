@@ -4,8 +4,6 @@ Each kernel reports whether the entries were *regular*; if not, its other result
 that starts with ``brief`` keeps the GIL, since regaining it takes longer than finishing a few groups.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Nothing checks bounds: callers must keep every loaded or stored byte inside its 
 the requested bytes near the end of one. A little-endian machine is assumed, as numba supports no other.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ The *ends* of a zone are its d least and its d greatest keys, in ascending order
 between the two halves. With a depth d of 1 the ends are plain bounds, which a single stray row widens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The character classes and cases that a pattern is read with: the store's own, or those of a collation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise

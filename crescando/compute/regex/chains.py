@@ -4,8 +4,6 @@ Every string that contains a match is accepted by one of the chains. For sequenc
 and anchors with few alternatives the converse holds too, and RE2 is not needed.
 """
 
-from __future__ import annotations
-
 from crescando.compute.expressions.patterns import ANY_BYTE, ANY_CHARACTER, STEPS_MAX, Chain
 from crescando.compute.regex.classes import LAST
 from crescando.compute.regex.syntax import Characters, Constraint, Group, Node, Repeat

@@ -1,7 +1,5 @@
 """Sets of characters, as sorted and disjoint closed ranges of code points."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

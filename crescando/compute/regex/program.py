@@ -12,8 +12,6 @@ RE2 has no lookahead or lookbehind. Such constraints at either end of a pattern 
 start and at the possible ends of each match of the rest.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from bisect import bisect_left

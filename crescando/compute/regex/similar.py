@@ -1,7 +1,5 @@
 """Rewrites the patterns of SIMILAR TO as regular expressions."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.regex import syntax
 

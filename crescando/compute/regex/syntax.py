@@ -1,7 +1,5 @@
 """Parses PostgreSQL's advanced regular expressions. Flags are applied here, so the tree has none."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from itertools import chain

@@ -5,8 +5,6 @@ integers, dates as days and timestamps as microseconds. It returns a value of th
 Python float for the float types, or the `Cause` of an error. `terms` propagates NULL and ERROR.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -8,8 +8,6 @@ The logic is SQL's three-valued logic extended with ERROR. NULL is None, and an 
   NULL, except for `ACCEPTS_NULL`, `Function.accepts_null` and an empty IN list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The rows of one chunk of a load or a transfer, in the encodings in which the scan engine stores them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

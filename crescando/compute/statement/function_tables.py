@@ -1,7 +1,5 @@
 """Tables that import the scalar functions when a statement first names one. Many programs never do."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping
 from importlib import import_module
 from typing import Any, TypeVar

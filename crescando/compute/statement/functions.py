@@ -5,8 +5,6 @@ The binder, the validator and the evaluator share this table, and reject any ope
 and `engine.scalar`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum

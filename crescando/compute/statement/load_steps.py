@@ -15,8 +15,6 @@ Invariants:
   key range, because each keeps the `LoadRecords` of all loads and transfers them with its ranges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, IntEnum
 from typing import Any

@@ -5,8 +5,6 @@ run of one sender and shape, which needs no Python object per operation. The sca
 sequence with `by_shape`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

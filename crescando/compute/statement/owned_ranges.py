@@ -3,8 +3,6 @@
 A key range is a closed interval of 64-bit ring positions. A scope is an ascending tuple of key ranges.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import pairwise

@@ -11,8 +11,6 @@ Invariants:
   accidental changes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence, Sized
 from fractions import Fraction

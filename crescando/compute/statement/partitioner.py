@@ -6,8 +6,6 @@ comparing it with the positions that rows store. For engines that cannot sample 
 *fingerprint*: a hash of the positions of fixed keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 import operator
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ byte `PLUGIN_CODES.start`, the number of the function, and a serial number. It t
 after its message has been discarded, and still denotes a plug-in's failure if it is truncated to a byte.
 """
 
-from __future__ import annotations
-
 from itertools import count
 
 PLUGIN_CODES = range(96, 1 << 64)

@@ -7,8 +7,6 @@ so that the row neither matches nor raises an error. An unrecognised predicate y
 So does a key that a partitioner rejects: it then matches no row, and a failing plug-in hides none.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from fractions import Fraction

@@ -4,8 +4,6 @@ A *relation* is a table or a grouped subquery, filtered and then joined to furth
 join name each column by `column_id`, which includes the number of its relation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Literal

@@ -1,7 +1,5 @@
 """The exceptions and SQLSTATE codes of row errors. A storage process sends a `Cause` as its message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.compute.statement.functions import BY_MESSAGE, Cause

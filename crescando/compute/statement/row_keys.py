@@ -5,8 +5,6 @@ because a staged row must be placed with the row that it changes. Only `with_row
 names, so no user can refer to them, and only the scan engine accepts reads of them.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.compute.columns.system_columns import KEY_ORDINAL, KEY_POSITION, RING_POSITION, ROW_KEY_IDS

@@ -10,8 +10,6 @@ Reading order: this file, linked, trust, sources, cache, compiler, assistant, lo
 linking.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """A second compiler process, which takes the last modules while the first works through the others."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ ignores its failure. A signal handler can run there, and its exception, such as 
 replaced by another. The kernels instead keep the class as a constant, as numba does for the dtype.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The compiler process, which fills the cache and links the result, and the loading of modules by numba."""
 
-from __future__ import annotations
-
 import importlib
 import os
 from pathlib import Path

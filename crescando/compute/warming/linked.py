@@ -4,8 +4,6 @@ The manifest of a linked folder names the sources and the interpreter that it wa
 checksum of each file. Nothing is loaded unless all of them match, and no other user can write them.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Directs numba to the kernel cache. Importing this module imports numba."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path

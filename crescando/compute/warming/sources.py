@@ -1,7 +1,5 @@
 """The source files of the compiled kernels: their order and their digests."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The programs and headers that linking the kernels requires."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

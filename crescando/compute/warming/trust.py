@@ -1,7 +1,5 @@
 """Checks that no other user can replace compiled code. Its checksums lie beside it, and prove nothing."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

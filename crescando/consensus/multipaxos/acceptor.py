@@ -7,8 +7,6 @@ Invariants:
 - Votes are discarded only up to `trimmed`: instances that every member has learned or a snapshot covers.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from crescando.consensus.base import NO_BALLOT, Ballot

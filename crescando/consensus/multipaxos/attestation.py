@@ -5,8 +5,6 @@ reports an *attestation*, its digest after a state change, in its heartbeat repl
 majority's digest, and a member that differs from it stops.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ alone does not depose a leader. After a pause of its own process, the follower r
 the leader's messages may still be queued.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 GAP_FACTOR = 4.0

@@ -5,8 +5,6 @@ whether a majority would support a ballot. After campaigning, promising another 
 member waits for a random time so that candidates do not keep colliding.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ Invariants:
   Only then does it know which membership decides j and hold the earlier decisions.
 """
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from typing import Any

@@ -11,8 +11,6 @@ Invariants:
 - Values found in phase 1 are proposed again. Gaps below the highest such vote become no-ops.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

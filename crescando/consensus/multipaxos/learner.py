@@ -6,8 +6,6 @@ Invariants:
 - Values above `trimmed` are retained for members that need to catch up; one further behind needs a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

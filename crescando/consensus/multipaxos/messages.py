@@ -4,8 +4,6 @@ A value is a `V`, a membership `Change`, or None for a no-op. A field named ``le
 that the sender has learned.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

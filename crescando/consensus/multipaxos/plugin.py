@@ -1,7 +1,5 @@
 """The consensus plug-in ``multipaxos``: its factory and its wire messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

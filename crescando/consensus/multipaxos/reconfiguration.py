@@ -9,8 +9,6 @@ In order of priority:
 ``removal_s`` is much longer than the election timeout: a slow leader is deposed, but remains a member.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field

@@ -14,8 +14,6 @@ Invariants:
   a working leader.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, TypeVar
 

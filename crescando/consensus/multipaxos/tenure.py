@@ -4,8 +4,6 @@
 far to trim the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Timeouts and limits of Multi-Paxos."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -3,8 +3,6 @@
 `compute.statement.load_steps` specifies the steps, and `LoadExecutor` checks them before calling this code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self

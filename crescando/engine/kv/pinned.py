@@ -4,8 +4,6 @@ A pin copies each table's dict and shares the immutable rows. A read buffers its
 the equal-width sub-ranges (*strips*) of `engine.pinned_reads`, and returns it a page at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

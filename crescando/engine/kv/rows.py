@@ -4,8 +4,6 @@ Each version of a row is stored once under a new id and deleted when the last ta
 therefore cannot return a stale version, and pins and shadow engines share rows without copying them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count

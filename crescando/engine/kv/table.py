@@ -6,8 +6,6 @@ If the predicate, an assignment or a constraint fails on a row, a write leaves t
 it as rejected, and a read fails. The failure reported is that of the smallest key, with its smallest `Cause`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

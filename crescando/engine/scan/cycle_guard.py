@@ -1,7 +1,5 @@
 """Stop the reads of a cycle inside a block; see `engine.guard`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from crescando.engine.base import Cancelled

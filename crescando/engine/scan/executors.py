@@ -16,8 +16,6 @@ Benchmarks for the thresholds: ``bench-shared``, ``bench-functions``, ``bench-da
 ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 

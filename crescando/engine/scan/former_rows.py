@@ -5,8 +5,6 @@ hashes in each, and the sender replies with the buckets that differ, and with th
 sender's snapshot whatever the former rows were, so neither their age nor their origin matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Protocol
 

@@ -6,8 +6,6 @@ therefore small, and each further one is sized by the work that the previous one
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -10,8 +10,6 @@ A pin is *streamed* if it serves a result that is read in pages. What only such 
 those results, so it counts as the memory of queries, not as stored rows; see `roles.storage.bulk.pin_worker`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from functools import partial

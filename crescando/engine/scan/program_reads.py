@@ -8,8 +8,6 @@ A read of one table that is declined runs in a cycle on its state.
 Benchmark for the thresholds: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass

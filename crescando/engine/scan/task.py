@@ -12,8 +12,6 @@ Invariants:
 Benchmark for the threshold: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Compact a large segment in short steps, between which it can be read and written."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64

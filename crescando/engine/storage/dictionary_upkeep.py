@@ -13,8 +13,6 @@ nothing, so it waits until the pin ends, three quarters of the dictionary are un
 refused.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each column is copied once, into an array of its final size. Rows loaded togethe
 they are copied as slices where possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 A search takes a fraction of the time of indexing, so a lookup indexes some segments and searches the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

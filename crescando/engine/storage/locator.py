@@ -7,8 +7,6 @@ which has a two-byte fingerprint per row, in row order. The compiled kernels kee
 Keys never change, so only compaction and recoding invalidate a locator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

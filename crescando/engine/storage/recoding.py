@@ -1,7 +1,5 @@
 """A segment's string column in the codes of a new dictionary, which is built while the segment changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from numpy.typing import NDArray

@@ -5,8 +5,6 @@ An array that a snapshot releases differs from the current one only in the rows 
 those rows yields the next copy.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import Counter
 from typing import Any, NamedTuple

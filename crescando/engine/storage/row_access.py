@@ -7,8 +7,6 @@ different requests, but never return different results.
 A row is identified by its *place* (`kernels.rows.ROW_BITS`) in a list of segments, until the next compaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import repeat
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Compute the `engine.row_hashes` of the rows in segments, and divide the rows into buckets by their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import numpy as np

@@ -3,8 +3,6 @@
 Its parts can be looked up but are not listed, so nothing copies, stores or counts them a second time.
 """
 
-from __future__ import annotations
-
 import weakref
 
 import numpy as np

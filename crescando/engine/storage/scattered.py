@@ -1,7 +1,5 @@
 """Rows of several segments as one source of columns, so that they are processed with one set of calls."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 

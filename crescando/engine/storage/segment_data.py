@@ -1,7 +1,5 @@
 """The columns that a segment and its snapshots have in common."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

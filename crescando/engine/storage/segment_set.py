@@ -10,8 +10,6 @@ A change of key ranges during service must not copy all rows at once. It therefo
 need splitting or merging, and `drain` later moves their rows in short steps, like deletes and inserts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter, itemgetter
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Track the arrays that the segments of a table share with those of its copies."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Any, Protocol
 

@@ -3,8 +3,6 @@
 It shares the segments' arrays and, through a `DictionaryView` each, the string dictionaries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 

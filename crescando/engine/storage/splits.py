@@ -4,8 +4,6 @@ That takes a pass over the partition keys, which can run in steps before the spl
 position, so the split itself then examines only the rows that were appended or have moved since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Track the rows that change while something is derived from a segment in steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import numpy as np

@@ -4,8 +4,6 @@ Each buffer has an *identity*. Of two buffers with the same one, the shorter is 
 checkpoint need not write those bytes again. It derives from the versions that `Segment.note_update` counts.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from functools import partial

@@ -7,8 +7,6 @@ recoding copies any string that they have missed.
 Each step yields its *work*, as the number of rows that could be recoded in the same time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any
 

@@ -10,8 +10,6 @@ Invariants:
   codes, in all of them at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from weakref import WeakSet

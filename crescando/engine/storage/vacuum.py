@@ -1,7 +1,5 @@
 """Remove the deleted values that a table's ordinary upkeep tolerates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.engine.storage.segment import Segment

@@ -8,8 +8,6 @@ A segment and its snapshots share a `Zones` for as long as no row moves and no c
 the versions too, to find the columns that have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

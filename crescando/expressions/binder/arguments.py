@@ -5,8 +5,6 @@ only if it is more than a name. In a SET mapping, a string is a constant. Each `
 be in the equivalent statement: output columns, then SET, then WHERE.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

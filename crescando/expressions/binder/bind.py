@@ -10,8 +10,6 @@ Invariants:
   ``x <> x``. Those are true or false for every row, but still unknown for NULL.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 Predicate indexes, key ranges and block skipping apply only to a comparison with a plain parameter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Translates the expressions in a table's definition to the store's grammar, as CREATE TABLE does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

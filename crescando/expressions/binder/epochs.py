@@ -4,8 +4,6 @@ Each of its operators rounds in its own way, but none ever decreases. A binary s
 evaluator therefore finds the exact value of the column from which the conversion reaches a bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ check; values that fail it raise `Rebind` and take the general path, which also 
 Binding two integers and a string takes 1 µs this way and 12 µs on the general path (AMD EPYC, Python 3.11).
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Sequence

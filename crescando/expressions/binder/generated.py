@@ -1,7 +1,5 @@
 """Extends an update by the generated columns that depend on the columns that it assigns."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from crescando.catalog.constraints import columns_in

@@ -1,7 +1,5 @@
 """Binds the clauses of a grouped query that a storage process can apply to whole groups."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 

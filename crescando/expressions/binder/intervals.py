@@ -1,7 +1,5 @@
 """Values of type ``interval`` in the store's own dialect: their constants and their arithmetic."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import time, timedelta
 from typing import Any

@@ -5,8 +5,6 @@ Two common cases are faster: a predicate that does not mention the partition key
 the positions for an equality on it are computed for a whole batch at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

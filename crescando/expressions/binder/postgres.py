@@ -5,8 +5,6 @@ For an ``int32`` operand x, ``round($1)`` thus becomes ``dround(CAST("1" AS floa
 replaces the column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from decimal import Decimal

@@ -4,8 +4,6 @@ The receiver would reject an oversized request, and the client would resend it f
 values are counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any

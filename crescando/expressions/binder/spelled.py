@@ -1,7 +1,5 @@
 """Helps the binder with the columns whose strings have a normal form; see `sql.column_input`."""
 
-from __future__ import annotations
-
 from crescando.compute.functions import FUNCTIONS
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.parameters import Rebind

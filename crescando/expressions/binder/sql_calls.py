@@ -5,8 +5,6 @@ PostgreSQL's binder decides what it means, unless the engine's operator is known
 which spares most programs the import of that binder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """The operands and the result of lowering a call that has SQL's meaning."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.expressions.expression import Expr, Literal, Placeholder

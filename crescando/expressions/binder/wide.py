@@ -4,8 +4,6 @@ PostgreSQL's dialect writes ``widen(a) * b`` for all arithmetic on numerics. Onl
 of all operands, so it drops `widen` wherever 18 digits are certain to suffice.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from decimal import Decimal

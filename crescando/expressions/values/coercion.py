@@ -4,8 +4,6 @@ They follow PostgreSQL, so that its dumps load: a string is parsed as the column
 rounded to the column's scale.
 """
 
-from __future__ import annotations
-
 import decimal
 import math
 import re

@@ -10,8 +10,6 @@ Invariants:
 - NumPy's ``datetime64`` has no time zone; a ``timestamp`` column takes it as UTC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from fractions import Fraction

@@ -4,8 +4,6 @@ A decimal is stored as an integer in *units* of ``10**-scale``. A value with mor
 is never rounded; it raises a `TypeMismatchError` that names the row.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 The rules of `sql.column_input` run once per distinct value. The engine checks the values that it computes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

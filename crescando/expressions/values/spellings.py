@@ -3,8 +3,6 @@
 Engines compare stored values, so conditions, groups and sort keys use the function ``canonical``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL

@@ -1,7 +1,5 @@
 """Builds the logical plan of a query from its tree; any clause that is not listed here is an error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, cast
 

@@ -1,7 +1,5 @@
 """Resolves the target of ON CONFLICT to unique keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.catalog.constraints import Key, Unique

@@ -1,7 +1,5 @@
 """Expresses the correlated clauses that no executor implements by operators that all do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A view's query is resolved in a `ViewCatalog`, which holds only the tables and c
 was created. Tables and columns that were added since cannot change its meaning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache

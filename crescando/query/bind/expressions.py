@@ -1,7 +1,5 @@
 """Binds the expressions of one scope, with their subqueries, aggregates and window functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

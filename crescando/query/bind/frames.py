@@ -3,8 +3,6 @@
 This must precede the rewrites, after which the length of a local day looks like any other column.
 """
 
-from __future__ import annotations
-
 from crescando.expressions.expression import Call, Expr
 from crescando.expressions.interval import UNITS, parts_of
 from crescando.query.logical import plan, walk

@@ -1,7 +1,5 @@
 """Binds MERGE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from crescando.client.execution.defaults import supplied_error

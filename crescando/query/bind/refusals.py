@@ -1,7 +1,5 @@
 """Finds the calls with side effects that DuckDB cannot make as PostgreSQL would; see `Invocation.refusal`."""
 
-from __future__ import annotations
-
 from crescando.sql.tree import Node
 
 

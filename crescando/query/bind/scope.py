@@ -1,7 +1,5 @@
 """Name resolution: the columns, tables, outputs and WITH queries that a part of a statement can see."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Extends the expression `Translator` for SQL planners: resolves table and column names in the catalog."""
 
-from __future__ import annotations
-
 import re
 
 from crescando.catalog.names import DATABASE, PUBLIC, SCHEMA, Namespace

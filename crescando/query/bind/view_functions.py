@@ -3,8 +3,6 @@
 The view's column types, and the casts and operators in its stored query, are right only for those signatures.
 """
 
-from __future__ import annotations
-
 import json
 
 from crescando.catalog.names import CALLED_PLUGINS

@@ -3,8 +3,6 @@
 Each part is an ordinary query or write. It receives the results of the parts that it reads as given rows.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from functools import partial

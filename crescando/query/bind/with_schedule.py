@@ -12,8 +12,6 @@ The target of an UPDATE or DELETE cannot be replaced in this way. It skips the k
 written instead; all its other rows are as they were.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from crescando.client.execution.dispatcher import Catalog

@@ -1,7 +1,5 @@
 """Binds INSERT, UPDATE and DELETE."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, TypeVar

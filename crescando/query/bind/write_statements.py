@@ -1,7 +1,5 @@
 """Chooses the binder of a statement that writes."""
 
-from __future__ import annotations
-
 from crescando.client.execution.dispatcher import Catalog
 from crescando.query.bind.write_binder import WriteBinder
 from crescando.query.logical.writes import Write

@@ -1,7 +1,5 @@
 """Sends some reads of a cut together, so that they see one state and share scans with other statements."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

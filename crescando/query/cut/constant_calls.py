@@ -5,8 +5,6 @@ storage and the client. If ``f`` is a routine, ``WHERE name = f($1)`` would make
 It becomes ``WHERE name = $2``, which storage evaluates, and each execution first sets ``$2`` to ``f($1)``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

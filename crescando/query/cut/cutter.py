@@ -1,7 +1,5 @@
 """Finds the fragments of a plan, from the outermost query inwards, and leaves the remainder in its place."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The lines of EXPLAIN for a cut query."""
 
-from __future__ import annotations
-
 from crescando.errors import counted
 from crescando.expressions.expression import Expr
 from crescando.query.cut.fragments import Fragment

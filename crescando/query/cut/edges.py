@@ -4,8 +4,6 @@ The remainder still evaluates each comparison, so a read may return any superset
 it. Each filter leaves the statement's result unchanged, so they can be applied in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple

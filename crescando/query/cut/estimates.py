@@ -1,7 +1,5 @@
 """Estimates the rows that a fragment reads, by counting the rows of each table that pass its simple tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

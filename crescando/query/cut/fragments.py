@@ -1,7 +1,5 @@
 """A fragment is a part of a query that storage runs as one read or one shared join."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The parts of a cut query, which its executions share."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 

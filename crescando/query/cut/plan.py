@@ -1,7 +1,5 @@
 """Runs a query that has a remainder."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Rewrites a query, and chooses its path: one read, a cut, or DuckDB over extracts."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from crescando.query.execute.effects import plan_effects

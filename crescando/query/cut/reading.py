@@ -6,8 +6,6 @@ together and with the same keys. That is exact if those still cover the new resu
 cost more, is the last resort. Joins need one if they copy tables between storage processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

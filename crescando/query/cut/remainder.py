@@ -1,7 +1,5 @@
 """Computes a query in the client: in the interpreter if that accepts it, and otherwise in DuckDB."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
 

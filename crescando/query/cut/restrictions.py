@@ -1,7 +1,5 @@
 """Turns the result of one part of a cut into a condition on the read of another."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple

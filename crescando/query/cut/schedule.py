@@ -1,7 +1,5 @@
 """Applies predicate transfer to the fragments of a cut, with the estimates of recent executions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from crescando.client.data.answer import Answer

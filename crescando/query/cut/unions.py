@@ -1,7 +1,5 @@
 """Appends the results of fragments for a UNION ALL, at any size and without converting their columns."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from crescando.compute.statement.shape import Column

@@ -1,7 +1,5 @@
 """Stores the changes of roles, owners and privileges, which the PostgreSQL server parses and authorizes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.catalog.namespaces import new_entry

@@ -1,7 +1,5 @@
 """ALTER TABLE. All actions of a statement become one change, which takes effect as a whole or not at all."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace as with_fields

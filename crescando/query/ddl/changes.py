@@ -1,7 +1,5 @@
 """The lookups and the changes of a schema that DDL statements share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Executes COMMENT."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange

@@ -1,7 +1,5 @@
 """CREATE TABLE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace

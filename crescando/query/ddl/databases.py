@@ -1,7 +1,5 @@
 """CREATE, ALTER and DROP DATABASE. The server parses them, and keeps sessions away while they run."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Sets the default of a column, and converts it when the column's type changes."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from crescando.common.dates import dt

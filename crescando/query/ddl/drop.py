@@ -1,7 +1,5 @@
 """DROP TABLE, DROP VIEW and TRUNCATE."""
 
-from __future__ import annotations
-
 from crescando.client.alteration.changes import drop_tables
 from crescando.errors import RefusedError, UnknownTableError
 from crescando.query.ddl.changes import base_table

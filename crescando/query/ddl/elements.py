@@ -1,7 +1,5 @@
 """Adds the columns and constraints of a statement to a schema."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """CREATE, DROP and ALTER INDEX. An index is recorded and builds nothing; a unique one is a constraint."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

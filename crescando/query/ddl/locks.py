@@ -1,7 +1,5 @@
 """LOCK TABLE."""
 
-from __future__ import annotations
-
 from crescando.client.execution.locks import interruptibly, table_of
 from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.client.transactions.locks.table_locks import LockMode, unavailable

@@ -1,7 +1,5 @@
 """The state of ALTER TABLE between its passes, and the checks after the last one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from dataclasses import replace as with_fields
 

@@ -1,7 +1,5 @@
 """The storage parameters with which CREATE TABLE and ALTER TABLE place a table."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

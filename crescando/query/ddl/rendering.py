@@ -1,7 +1,5 @@
 """Writes catalog entries as the DDL that creates them. What SQL cannot declare is a comment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter

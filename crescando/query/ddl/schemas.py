@@ -1,7 +1,5 @@
 """CREATE, ALTER and DROP SCHEMA. The value of a statement is a list of `Namespace` objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Applies the options of CREATE and ALTER SEQUENCE by PostgreSQL's rules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """CREATE, ALTER and DROP SEQUENCE."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

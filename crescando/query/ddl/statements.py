@@ -1,7 +1,5 @@
 """Chooses the function that executes a DDL statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

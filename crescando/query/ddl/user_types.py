@@ -4,8 +4,6 @@ A change replaces a type's entry and every copy of its definition at one log pos
 if the type has got another user meanwhile, and it is then prepared again.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace as with_fields

@@ -1,7 +1,5 @@
 """Executes VACUUM, which removes deleted values from the memory and the files of every storage process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

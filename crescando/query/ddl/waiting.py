@@ -1,7 +1,5 @@
 """Makes a DDL statement part of its transaction, and decides how it waits for the locks of others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Evaluates the constant bounds of a query."""
 
-from __future__ import annotations
-
 from crescando.errors import PredicateError
 from crescando.expressions.expression import Expr
 from crescando.query.execute.plans import ParamValues, constant

@@ -1,7 +1,5 @@
 """Gives the handle of a statement the methods of the `WriteHandle` in which it may end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.client.execution.handles import StepsHandle, WriteHandle, _Handle, _WriteHandleBase

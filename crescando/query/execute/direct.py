@@ -5,8 +5,6 @@ the session may have overtaken them, so this serves only blocking calls and sess
 a time. The log's path also reports all errors, except for a lack of memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

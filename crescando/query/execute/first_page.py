@@ -1,7 +1,5 @@
 """The handle of a capped query for a server; see `streaming`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

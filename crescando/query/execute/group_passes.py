@@ -5,8 +5,6 @@ only those that remain after HAVING and the limit, or only the counts of their d
 is small, and its size shows how wide the others can be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

@@ -7,8 +7,6 @@ Each storage process evaluates a projection before it chooses its first rows, so
 would divide by the zero of a row that is not returned. The read fetches ``visits`` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

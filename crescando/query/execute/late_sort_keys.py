@@ -1,7 +1,5 @@
 """Sorts the result of a read by collated strings, whose keys it computes only for the rows that tie."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.client.data.answer import Answer

@@ -1,7 +1,5 @@
 """Turns the operators of one query into the clauses of a read. `joins.query` extends this to joins."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from crescando.compute.statement.functions import Percentile

@@ -1,7 +1,5 @@
 """The rows and bytes that a query moves between storage and the client, for EXPLAIN ANALYZE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Lets a statement that runs several queries in turn read one state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The handle of a query that is one read. It keeps the work on a large result off an event loop."""
 
-from __future__ import annotations
-
 from asyncio import _get_running_loop
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 The results follow PostgreSQL's definitions. See `compute.functions.moments` for their accuracy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.expressions.expression import Expr, Literal, call, connect

@@ -10,8 +10,6 @@ to each other. Both would wait, so the smaller is read first. The red parts then
 See Yang and others, *Predicate Transfer: Efficient Pre-Filtering on Multi-Join Queries* (CIDR 2024).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from typing import Protocol, TypeVar
 

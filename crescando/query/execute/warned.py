@@ -4,8 +4,6 @@ A *followed table* is a copy of a table in PostgreSQL, the *source*. If ``orders
 example, ``SELECT count(*) FROM orders`` succeeds, but its result must report that it is old.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.client.data.answer import with_warnings

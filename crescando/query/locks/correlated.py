@@ -5,8 +5,6 @@ that it selects. Those are locked until a probe finds no new ones. The statement
 confirms that it has seen no others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from typing import NamedTuple

@@ -8,8 +8,6 @@ their keys. It drops job 1, which no longer qualifies, and returns the new job 2
 Rows are compared by hashes: the *identity* covers their keys, and the *version* all that the query has read.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

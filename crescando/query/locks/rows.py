@@ -4,8 +4,6 @@ The input runs, its rows are locked, and it runs again to see them as they are n
 again only if one of those rows has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace

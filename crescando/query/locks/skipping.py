@@ -1,7 +1,5 @@
 """Passes in bulk the rows that SKIP LOCKED omits, so that only the others need an attempt to lock them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

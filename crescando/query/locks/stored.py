@@ -1,7 +1,5 @@
 """The stored rows behind the rows of a `Lock`'s input, and whether they still exist."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

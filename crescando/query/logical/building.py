@@ -1,7 +1,5 @@
 """Builds queries from the parts of a bound plan."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Copies a plan, so that rewrites of the copy leave the original unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, MutableMapping
 from typing import cast
 

@@ -3,8 +3,6 @@
 ``SELECT id, price FROM sales LIMIT 1`` is not one of them: a read of only its prices may choose another row.
 """
 
-from __future__ import annotations
-
 from crescando.expressions.expression import identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.features import PLAIN_GROUPS, SELECTION, SET_OPERATIONS, Feature, has_only

@@ -1,7 +1,5 @@
 """The errors that several stages raise: for a plan that is too deep or too wide, and inside a view."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A rule applies only if `has_only` holds for its list. Whatever this module does 
 `Feature.UNKNOWN_OPERATOR`, which no rule lists, so a new operator disables each rule until it is listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from enum import IntEnum, auto
 

@@ -1,7 +1,5 @@
 """Replaces the queries of a plan that must run only once with scans of their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Finds the columns that count as grouped, because their table's primary key is."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What PostgreSQL leaves unevaluated: arguments of CASE, COALESCE, AND and OR, and rows beyond a limit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.catalog.constraints import Unique

@@ -3,8 +3,6 @@
 As in PostgreSQL, a clause reaches into the views and subqueries of FROM, but not into WITH queries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The operator of MERGE, and the subquery that chooses a WHEN clause for each row of its join."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Why a query cannot take a path, whatever its parameters. Each function returns a reason, or None."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from crescando.expressions.draws import DRAWS

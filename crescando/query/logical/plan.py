@@ -5,8 +5,6 @@ columns are all `Reference` objects, which an executor replaces with its own ope
 `query.typer` gives each column its type. Operators are immutable: a rewrite gives a `Query` a new root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, Protocol, Self
 

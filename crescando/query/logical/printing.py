@@ -1,7 +1,5 @@
 """Prints a logical plan as a tree of operators, each above its inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from crescando.expressions.display import as_sql

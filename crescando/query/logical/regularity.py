@@ -4,8 +4,6 @@ DuckDB reports the misplaced ones, so a rewrite must not remove them. It must no
 enclosing query either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from crescando.expressions.expression import Expr, identity_of

@@ -1,7 +1,5 @@
 """Lets the scan of a write's target also return the row key; see `compute.statement.row_keys`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.compute.statement.row_keys import row_key_columns, with_row_key

@@ -3,8 +3,6 @@
 PostgreSQL passes on the rows of an array, a series, VALUES or a sorted subquery in their order.
 """
 
-from __future__ import annotations
-
 from crescando.query.logical import plan, walk
 from crescando.query.logical.regularity import belongs_outside, has_outer_aggregate, returns_sets
 

@@ -1,7 +1,5 @@
 """Replaces columns with expressions, also within the correlated subqueries that use them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Recognizes the sort keys that the client computes only for the rows that tie in the earlier keys."""
 
-from __future__ import annotations
-
 from crescando.compute.expressions.ties import COSTLY_KEYS
 from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan

@@ -1,7 +1,5 @@
 """Finds the calls that keep a planner from evaluating a query, or a part of it, more than once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeGuard
 

@@ -1,7 +1,5 @@
 """Traverses and copies the parts of a logical plan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The operators of INSERT, UPDATE and DELETE. Each is the root of its statement's plan."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The binder and the server use plain `PostgresError`. The class is added where an
 that no handler for a planner's errors catches one of the binder's, and the server's messages do not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.catalog.datatypes.registry import DataError

@@ -1,7 +1,5 @@
 """The handles of translated statements, which are translated again if their tables change in flight."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

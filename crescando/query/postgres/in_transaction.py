@@ -6,8 +6,6 @@ job of the worker that waits for the first attempt and repeats it if necessary. 
 statement needs no thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

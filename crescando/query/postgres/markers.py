@@ -4,8 +4,6 @@ They are parameters only in a statement that is given values and has no ``$1``. 
 statement, so its operators with a question mark and its slices keep their meaning.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache

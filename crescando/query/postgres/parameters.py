@@ -1,7 +1,5 @@
 """Gives Python values their PostgreSQL types, as psycopg does, except that none is a ``smallint``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, cast

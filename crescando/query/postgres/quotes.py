@@ -1,7 +1,5 @@
 """Puts the names that are written in backticks or square brackets into double quotes."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """The cache entry with which a statement that is one operation runs again without a translation."""
 
-from __future__ import annotations
-
 from asyncio import _get_running_loop
 from collections.abc import Hashable
 from typing import Any

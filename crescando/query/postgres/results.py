@@ -1,7 +1,5 @@
 """Gives the store's results the column names and the padding of PostgreSQL's, and their frame types."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

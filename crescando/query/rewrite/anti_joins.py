@@ -1,7 +1,5 @@
 """Recognizes a left join that only looks for the rows without a match."""
 
-from __future__ import annotations
-
 from crescando.expressions.expression import Call, Expr, Literal, call
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting

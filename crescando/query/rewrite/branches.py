@@ -1,7 +1,5 @@
 """Divides UNION ALL and VALUES into the queries that PostgreSQL runs one after another, as far as needed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """Rules that spell out what a query leaves implicit, so that the later ones can rely on it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.expressions.expression import Expr, Literal

@@ -1,7 +1,5 @@
 """Chooses the tables and conditions of a query that can move into an uncorrelated subquery, for `splits`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 

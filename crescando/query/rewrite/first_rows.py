@@ -5,8 +5,6 @@ result on any part of its input that includes those rows and their ties. A furth
 there, but never one that passes the filter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

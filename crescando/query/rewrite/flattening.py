@@ -3,8 +3,6 @@
 A lateral subquery thus becomes an ordinary join, and one without FROM becomes expressions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Rules that derive more from the conditions of joins. Each takes the operator above the joins."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Orders the joins that the client computes, so that none is a product while a condition could avoid that."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 
 from crescando.expressions.expression import Expr

@@ -1,7 +1,5 @@
 """Rules that remove forms without a meaning of their own."""
 
-from __future__ import annotations
-
 from operator import is_
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Computes the aggregates that a subquery takes from its enclosing query, before that subquery runs."""
 
-from __future__ import annotations
-
 from crescando.expressions.expression import Expr, identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.copying import PlanCopier

@@ -3,8 +3,6 @@
 The rest of the query then runs only for a *page* of rows, whose keys restrict its reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

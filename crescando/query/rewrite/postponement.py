@@ -10,8 +10,6 @@ A call that a sort, group, join or aggregate needs runs for all rows anyway, and
 Below a limit, each branch of UNION ALL or VALUES is divided in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import reduce

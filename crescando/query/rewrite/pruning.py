@@ -3,8 +3,6 @@
 The plan must come from `unsharing`, since its queries are changed in place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 `flattening` has already removed the other subqueries, and `pushdown` has moved most conditions.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

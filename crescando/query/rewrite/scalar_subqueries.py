@@ -1,7 +1,5 @@
 """Prepares the uncorrelated scalar subqueries of a cut, whose values restrict its other reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ Such a call moves into a subquery, the *stage*, whose column takes its place. Du
 list before it sorts and limits the rows, so a stage chooses those first if the list has effects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Its joins, filters and groups must not be volatile. Its lower part is never corr
 that once for all outer rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Finds the columns that identify a row, and the joins that keep each row exactly once."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from crescando.expressions.expression import Call, Expr, Literal, Placeholder, identity_of

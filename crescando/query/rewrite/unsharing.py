@@ -4,8 +4,6 @@ Each use of a view gets a copy with columns of its own, and so does each use of 
 or used once. The remaining WITH queries are the only shared ones.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap, Counter
 from collections.abc import Container
 

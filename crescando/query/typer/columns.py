@@ -4,8 +4,6 @@ Constants adapt to the other values, and dates widen to timestamps. Literals suc
 become exact when combined with decimals; see `TypedColumn.literal_scale`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple, cast
 

@@ -4,8 +4,6 @@ Each operand becomes a resolved column. The expression binder handles the rest, 
 types and errors are the same as in a single-table statement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import compress
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """Types the operators of a plan, with their aggregates, subqueries and invocations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """What the plans of all writes share: their subqueries, RETURNING, and the sending of the request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """An UPDATE or DELETE that storage evaluates on each row, as one request."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ again, its further updates follow the insert. The result is that of handling the
 skips duplicates of the primary key, and `serializable.conflicts` those of other keys.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

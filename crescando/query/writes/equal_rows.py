@@ -5,8 +5,6 @@ there are any, it runs in a transaction, which numbers them; see `client.transac
 write that is too large for that is a merge or, where that is impossible, remains one request and warns.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from typing import Any

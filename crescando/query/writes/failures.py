@@ -5,8 +5,6 @@ CASE that no row takes, and not for a write that matches no row. A subquery that
 replaced with an expression that fails on each row that evaluates it, and the write is made all-or-nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple

@@ -9,8 +9,6 @@ If key 1 exists, storage rejects that row and returns the id 2. `SkippingFlight`
 `ComputedHandle` turns the 2 into 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any

@@ -5,8 +5,6 @@ row is matched with a proposed one by the conflict key of DO UPDATE, or else by 
 Proposed rows that agree in those differ only in their identity values, which are generated in order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from itertools import repeat

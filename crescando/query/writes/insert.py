@@ -1,7 +1,5 @@
 """Plans INSERT. All rows take effect at one log position: as one request, a bulk load or a merge."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial

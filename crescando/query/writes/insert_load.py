@@ -1,7 +1,5 @@
 """The large path of a plain INSERT: a bulk load that stages the rows as they arrive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The first execution with some types of parameters evaluates each cell in the gen
 constants, and run compiled expressions. What fails there is repeated in the general way, which reports it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial

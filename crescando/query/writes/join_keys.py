@@ -3,8 +3,6 @@
 If those are few, the query reads only their rows, so that writers of other rows cause no conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple

@@ -5,8 +5,6 @@ again and takes the values from lists, with the operator ``lookup``. Both run in
 statement with many rows is a `lookup_join` or is `staged` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial

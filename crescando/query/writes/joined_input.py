@@ -14,8 +14,6 @@ columns that the statement reads. Only a volatile function can distinguish rows 
 the identity is the whole row and its number among equal rows; see `client.transactions.buffer.equal_rows`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

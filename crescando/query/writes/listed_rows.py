@@ -1,7 +1,5 @@
 """Restricts an UPDATE or DELETE to the rows that a query has selected, and assigns its values to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any

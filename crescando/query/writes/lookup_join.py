@@ -4,8 +4,6 @@ The client reads the short table, and sends its values as lists. Storage then ev
 by itself, on a branch. Guards make the commit depend on the short table alone, so no other write waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple, cast

@@ -12,8 +12,6 @@ has the following query. It omits constants, and evaluates other values only for
           FROM offers o LEFT JOIN items ON o.item = items.id)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ One query selects the changes (`merge_input`). They become one statement of a tr
 (`merge_requests`) or, if they are many, a merge (`staged_merge`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

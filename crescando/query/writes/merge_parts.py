@@ -1,7 +1,5 @@
 """What both ways to run a MERGE need: the columns that it reads, its RETURNING list, and its inserts."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.client.data.answer import Answer

@@ -5,8 +5,6 @@ Its constraints are thus verified once, at its end. The rows of the target have 
 whether one row is changed twice: that of the source, or that of the target if the statement is volatile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """The RETURNING list of a MERGE, in which a column of the target has its old value only for a deleted row."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

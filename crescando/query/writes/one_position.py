@@ -8,8 +8,6 @@ A shared join or a cut needs several rounds of reads, so the subqueries then rea
 transaction, or if there is no snapshot, DuckDB runs it on copies of its tables.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

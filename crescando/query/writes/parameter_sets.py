@@ -1,7 +1,5 @@
 """Execute a write for many sets of parameters, as one statement of a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NoReturn

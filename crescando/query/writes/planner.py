@@ -1,7 +1,5 @@
 """Chooses the plan of an INSERT, UPDATE, DELETE or MERGE."""
 
-from __future__ import annotations
-
 from crescando.query.bind.write_statements import bind_write
 from crescando.query.execute.plans import PlanContext
 from crescando.query.logical.merge_into import MergeInto

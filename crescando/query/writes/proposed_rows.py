@@ -1,7 +1,5 @@
 """The proposed rows of a staged INSERT, and the queries that compare them with the stored rows."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ One column becomes an IN list, or comparisons with its extremes. Several become 
 of one column or, if all have many values, an IN list of concatenated string keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """The result of the query of an INSERT, whose first pages decide how it is written."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterator

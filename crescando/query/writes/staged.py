@@ -1,7 +1,5 @@
 """Stage an UPDATE or DELETE with a query, which has any size; see `client.transactions.merging`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial

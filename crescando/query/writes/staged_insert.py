@@ -4,8 +4,6 @@ The proposed rows are staged first, so that their query runs before the table is
 stored rows then yields the updates, and an anti-join the new rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from typing import Protocol

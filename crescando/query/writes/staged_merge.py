@@ -1,7 +1,5 @@
 """Runs a large MERGE page by page, as a merge; see `client.transactions.merging`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

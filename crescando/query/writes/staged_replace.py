@@ -4,8 +4,6 @@ A proposed row is dropped if a later one shares any of its keys. The others over
 their primary keys, which keeps the references to those. All other conflicting rows are deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

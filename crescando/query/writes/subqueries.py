@@ -1,7 +1,5 @@
 """Runs the uncorrelated subqueries of a write, before the write itself."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import nullcontext
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The table lock that a write takes before it reads, so that it sees what the previous holder committed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 

@@ -1,7 +1,5 @@
 """Turns the expressions of a write into those of a request, with typed constants for its subqueries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple

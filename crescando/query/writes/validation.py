@@ -1,7 +1,5 @@
 """Decides whether a transaction's commit validates the queries of a write."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 
 from crescando.client.execution.dispatcher import Dispatcher

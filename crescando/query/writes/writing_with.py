@@ -1,7 +1,5 @@
 """Runs a statement with writes in WITH: all its parts in turn, as one statement of a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace

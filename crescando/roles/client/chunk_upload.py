@@ -16,8 +16,6 @@ Invariants:
   without waiting for data.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ therefore begins with a check of a written table that matches no row. If it has 
 is marked as `spanning`, so that those nodes receive it too.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.compute.statement.shape import Aggregate, Kind, Parameter, Shape

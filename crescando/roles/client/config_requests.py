@@ -1,7 +1,5 @@
 """Track a client's configuration messages until they are stable or refused, and its Config queries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from crescando.errors import refusal_error

@@ -5,8 +5,6 @@ client's own process when they measure silence. `Reconnector` decides which stor
 to connect to.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from math import inf

@@ -1,7 +1,5 @@
 """Carry a client's messages to the lock manager, and begin a new session with each leader."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from crescando.locking.messages import LockReplies, LockReport, LockRequests

@@ -4,8 +4,6 @@ Replicas keep a write's outcome until `Acknowledger` releases it, so that `Inqui
 reporting replica fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any

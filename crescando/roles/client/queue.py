@@ -5,8 +5,6 @@ instead, but must see the session's earlier writes. Those may still be queued an
 each such read gets a `WriteBarrier`, which is filled in when the write is submitted.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Set
 

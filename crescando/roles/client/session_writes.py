@@ -11,8 +11,6 @@ Invariants:
 - An operation whose session is unknown, such as DDL or a load, counts as belonging to all.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple

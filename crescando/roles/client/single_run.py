@@ -4,8 +4,6 @@ A restarted cluster reuses addresses, process names and ballots, but knows no ea
 has joined therefore never follows a leader without a record of it, and cannot retransmit into another run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

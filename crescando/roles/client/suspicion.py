@@ -11,8 +11,6 @@ Invariants:
 - Any message, or progress of one, ends a suspicion.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Hashable
 from math import inf

@@ -8,8 +8,6 @@ the mark, and the receiver refuses it. A marked configuration message is logged 
 refuse at the same log position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The messages with which a client has a large write prepared. They bypass the log, and change no row."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -5,8 +5,6 @@ sent as MessagePack extensions, and nothing that could carry code is decoded. Th
 and `decoder_for` are those of a cluster with the built-in components.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache, reduce
 from operator import or_

@@ -6,8 +6,6 @@ commit's log position; unless the digests add up to `CommitCertificate.expected`
 `CONFLICT`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Any

@@ -3,8 +3,6 @@
 `codec` builds its decoders from these lists and rejects all else. Consensus and E-Cast supply their own.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.consensus.multipaxos.plugin import MultiPaxos

@@ -5,8 +5,6 @@ address leads to the whole cluster. A status reply is informational and may be s
 changes, start-up and recovery use the same connections.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum, StrEnum

@@ -4,8 +4,6 @@ A `Follow` message in the log makes every storage process keep a table's changes
 read of the changes up to its own position; `engine.changes` defines its rows.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.schema import TableSchema

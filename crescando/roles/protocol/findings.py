@@ -1,7 +1,5 @@
 """What the stored replicas of a cluster contain, as far as the decision to start it depends on them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ A client sends a chunk's bytes to every replica out of band, then logs an entry 
 digest. A replica that lacks the bytes when the entry is delivered fetches them from a process that has them.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.compute.statement.load_steps import ATTEMPT_MAX, NUMBER_MAX, REMOVALS

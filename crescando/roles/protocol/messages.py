@@ -5,8 +5,6 @@ or configuration goes through the log instead (RB13 §3.2). A reply repeats the 
 request.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

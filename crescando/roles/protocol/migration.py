@@ -4,8 +4,6 @@ The receiver requests numbered parts, so a transfer resumes where it stopped aft
 receiver's credit limits the bytes in flight. A part that would occupy the link for long is sent in fragments.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -3,8 +3,6 @@
 Checksums, encryption and copies cost much more for each byte than this does.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -9,8 +9,6 @@ Invariants:
   the rows in each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from heapq import heapify, heapreplace
 from typing import NamedTuple

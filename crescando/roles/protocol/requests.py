@@ -4,8 +4,6 @@ They are the interface between `crescando.client` and the client core, for embed
 `Explanation` is sent as it is; the core packs requests into messages.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass

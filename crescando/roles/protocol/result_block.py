@@ -5,8 +5,6 @@ of many rows, so that reads share its fixed cost. In return, holding one result 
 memory.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """The messages with which a client fetches stored keys and ring positions, to check its partitioner."""
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.compute.statement.shape import Column

@@ -1,7 +1,5 @@
 """The request with which ``VACUUM`` has a storage process remove deleted values."""
 
-from __future__ import annotations
-
 import msgspec
 
 

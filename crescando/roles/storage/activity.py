@@ -4,8 +4,6 @@ Neither confirms its deliveries, but only the first uses CPU time outside the ev
 when a ping arrives, so statements pay nothing for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -16,8 +16,6 @@ Invariants:
 - A process votes before it waits, and on earlier commits first, so waiting cannot deadlock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import starmap

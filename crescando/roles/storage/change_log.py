@@ -11,8 +11,6 @@ Invariants:
   row's current state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

@@ -13,8 +13,6 @@ Invariants:
   only between `_wake`, which precedes every input that can create some, and the turn that finds none left.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The driver may run a cycle in the scan thread. A cycle therefore touches only th
 belongs to that thread: transfers, pins, feeds and the journal. The driver supplies the clocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat

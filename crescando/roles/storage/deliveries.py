@@ -8,8 +8,6 @@ Invariants:
 - Reads that bypass the log get negated numbers, which cannot collide with those of logged messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any

@@ -6,8 +6,6 @@ them can answer. There is no state per subscription. A cut fails if its lease ha
 discarded, and the feed then resynchronizes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -16,8 +16,6 @@ Invariants:
   be confused and a change elsewhere on the ring refuses nothing.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Container, Sequence

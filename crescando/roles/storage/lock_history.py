@@ -8,8 +8,6 @@ The history is in memory only and bounded. A commit that is older than what it c
 differ in this, so they vote on such commits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from operator import itemgetter

@@ -24,8 +24,6 @@ These steps are not short, because they grow with the data:
 - A cleanup finishes at once if writes outpace it, such as by adding more strings than the table has rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial

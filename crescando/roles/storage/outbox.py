@@ -9,8 +9,6 @@ Invariants:
 - The other pages are bounded in bytes. A read whose page does not fit fails without affecting later ones.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container
 

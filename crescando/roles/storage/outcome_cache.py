@@ -12,8 +12,6 @@ Invariants:
 - Outcomes move with a transferred key range, so that its new owner can report them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator, Sequence

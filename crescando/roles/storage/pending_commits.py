@@ -1,7 +1,5 @@
 """The commits that a storage process has received, and the key ranges that they write."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

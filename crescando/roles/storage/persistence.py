@@ -11,8 +11,6 @@ Invariants:
   one process's log from the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

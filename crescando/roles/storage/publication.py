@@ -8,8 +8,6 @@ Invariants:
 - Every process logs all of them, whatever it stores, because recovery may find the change in its log alone.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Write outcomes are also cached (`outcome_cache`). Results for a disconnected cli
 after reconnecting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 

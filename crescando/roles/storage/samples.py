@@ -1,7 +1,5 @@
 """A storage process's part in the check of a client's partitioner (`composition.backend.partitioners`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Describe a cycle for which all operations of a storage process have had to wait."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.roles.storage.cycles import CycleResult, CycleWork

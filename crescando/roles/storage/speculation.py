@@ -22,8 +22,6 @@ Invariants:
   writes between the commits are tried too, and the run ends where one shares a row with another write.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A storage process's part in ``VACUUM``: the engine frees deleted values, and then the files lose them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

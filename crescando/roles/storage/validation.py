@@ -8,8 +8,6 @@ A check may run ahead of its position only if no write in between overlaps its k
 another scan, never an abort, so replicas reach the same verdicts however they batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice

@@ -10,8 +10,6 @@ Invariants:
 - A move must shrink the largest process by a minimum fraction, so that moves do not oscillate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar

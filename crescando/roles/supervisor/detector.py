@@ -19,8 +19,6 @@ of silent members therefore restart:
   stalls repeatedly thus cannot protect a dead one.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

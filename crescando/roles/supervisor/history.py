@@ -9,8 +9,6 @@ Invariants:
   or repeating an event.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 

@@ -8,8 +8,6 @@ Invariants:
 - The Config refuses to expire a load that has since been renewed or ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.process import earliest

@@ -8,8 +8,6 @@ processes to *ping*; `pace` times their replies. A *pulse* is a heartbeat that t
 late one causes more pings to the routers, but is no evidence itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from math import inf
 

@@ -15,8 +15,6 @@ further reply through, so a long silence after a stall counts as a repetition. T
 - short stalls while rows are being moved, which fills links, or on a host with more nodes than cores.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass, field

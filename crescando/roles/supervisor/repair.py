@@ -13,8 +13,6 @@ Invariants:
 - A repair that began and was dropped is retried with exponential backoff, as long as it is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Mapping
 from dataclasses import dataclass
 from typing import Protocol, TypeVar

@@ -6,8 +6,6 @@ storage processes. If the accused is still overdue, it votes, and names those th
 An accused that only lags is one of them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

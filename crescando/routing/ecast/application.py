@@ -12,8 +12,6 @@ Invariants:
 - A message with an outdated ballot is answered with `Fenced`, not delivered, so a deposed leader is harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

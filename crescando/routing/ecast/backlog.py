@@ -8,8 +8,6 @@ instances that contain refusals, and a follower routes those before dropping the
 refusals since its snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections.abc import Iterator
 

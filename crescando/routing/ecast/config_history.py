@@ -5,8 +5,6 @@ the leader replies with the whole Config unless it still has that one. The diffe
 works for every routing plug-in.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import msgspec

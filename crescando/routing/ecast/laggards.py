@@ -5,8 +5,6 @@ otherwise alive. Pauses of the router, network outages and transfers that make p
 The leader only reports lag; the supervisors decide by voting through the log.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container
 from dataclasses import dataclass

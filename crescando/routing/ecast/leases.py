@@ -9,8 +9,6 @@ No router clock is involved: the holder counts from its own send time
 (`crescando.roles.storage.leased_reads`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TypeVar
 

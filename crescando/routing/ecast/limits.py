@@ -3,8 +3,6 @@
 When the router is full, logged messages wait, whereas snapshot reads are refused and the client retries them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.routing.batch import HEADER_BYTES

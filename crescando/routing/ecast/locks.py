@@ -1,7 +1,5 @@
 """Run the lock manager beside a lead router, which passes it the clients' messages and the Config."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

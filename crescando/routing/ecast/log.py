@@ -7,8 +7,6 @@ slices, so that heartbeats continue: a stalled destination can leave 100,000 ins
 This module knows nothing of connections and sends nothing.
 """
 
-from __future__ import annotations
-
 from crescando.routing.base import Config
 from crescando.routing.ecast.backlog import Backlog, RefusedInstances
 from crescando.routing.ecast.limits import RouterLimits

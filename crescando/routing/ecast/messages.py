@@ -4,8 +4,6 @@ A *number* is a sender's sequence number, and a *position* is a log position. `c
 unstable bytes that the receiver may have in flight.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import msgspec

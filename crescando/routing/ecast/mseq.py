@@ -17,8 +17,6 @@ which admits the old process, is learned first, `Finalize` is refused. Otherwise
 itself, so the proposed roster is ignored, and the leader refuses the old process when it applies again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ watermark and list only the exceptions. A refusal is final as soon as it is lear
 known to be *lost* (no replica confirmed one of its ranges) only when no confirmation is outstanding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from crescando.routing.base import Config, NotStable

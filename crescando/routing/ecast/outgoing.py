@@ -7,8 +7,6 @@ Invariants:
   messages have an additional credit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import numpy as np

@@ -7,8 +7,6 @@ it changes no path. Silence is counted in checks, so a pause of the process coun
 The process keeps dialling the leader, and its hello on a direct connection ends the relay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.routing.ecast.messages import PathProbe, PathReply, RelayRequest

@@ -7,8 +7,6 @@
   it were replaced would never learn of its removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

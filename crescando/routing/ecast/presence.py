@@ -4,8 +4,6 @@ The router reports it to its application processes, and also its end. A brief ab
 is not reported.
 """
 
-from __future__ import annotations
-
 import math
 
 from crescando.common.timers import recovery_s

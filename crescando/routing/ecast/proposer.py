@@ -13,8 +13,6 @@ Invariants:
 - Work is proportional to the proposed submissions, not to the number of waiting senders.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 
 import msgspec

@@ -9,8 +9,6 @@ Invariants:
   the totals, or if no client has anything queued.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.routing.ecast.limits import RouterLimits

@@ -15,8 +15,6 @@ Invariants:
 - A router never sends a read twice.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ Invariants:
 - The follower forwards messages as its decoder authorized them, under the authenticated name of their sender.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 

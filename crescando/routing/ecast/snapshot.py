@@ -4,8 +4,6 @@ A snapshot holds the Configs in use, each sender's last appended number, and the
 receiver recomputes their deliveries, because routing is deterministic.
 """
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

@@ -5,8 +5,6 @@ deliveries themselves are built only when a leader sends them. Destinations that
 (consecutive messages of one submission, routed by one Config) share its columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec

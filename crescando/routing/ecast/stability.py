@@ -14,8 +14,6 @@ Invariants:
   destination delays only the senders that address it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Messages that contain batches are serialised in a packed form with the same tag; see `routing.packed`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from operator import or_

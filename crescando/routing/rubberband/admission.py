@@ -27,8 +27,6 @@ effect. The administrator's right is checked earlier, by the router, which repla
 with `Denied`. Reads and writes, which only clients may send, are checked in `config`.
 """
 
-from __future__ import annotations
-
 from crescando.errors import RemoteProtocolError
 from crescando.routing.admission import LEASE_S_MAX as LEASE_S_MAX
 from crescando.routing.admission import check_control, check_join

@@ -4,8 +4,6 @@ The supervisor has the rows of each sub-range counted. `placement.best_move` the
 processes so that it relieves the fullest; the move is proposed only if the gain is large enough.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.common import scopes

@@ -12,8 +12,6 @@ Invariants:
   stops responding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Invariants:
 - Sets are sorted wherever order matters, because their iteration order differs between processes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -25,8 +25,6 @@ too, because they would have to wait for it or let its replica diverge.
 `SharingCover` adds the reference tables, which are written on all live processes and read on any.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType

@@ -4,8 +4,6 @@ Events depend only on the message and the Configs before and after it, so every 
 derives the same ones. Clients joining or leaving produce no events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.routing.batch import Message

@@ -4,8 +4,6 @@ This is a preference, unlike a placement rule. The owners of a range are neighbo
 hosts with three replicas, a strict rule would refuse every single node that is added.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from fractions import Fraction

@@ -4,8 +4,6 @@ The data is described in *sub-ranges*, which result from cutting at the boundari
 process owns either all or none of each. Sets of sub-ranges are bit masks. `planner` chooses the senders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 

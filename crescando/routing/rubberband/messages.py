@@ -1,7 +1,5 @@
 """Decode the configuration messages of `Rubberband`: those common to all Configs, and `Reconfigure`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.errors import RemoteProtocolError

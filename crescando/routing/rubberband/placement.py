@@ -6,8 +6,6 @@ primary partition and replicas of the preceding ones (RB13 §6.2). The best posi
 fullest process, and then the sum of squares over all processes. Results are deterministic.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ The search is limited by steps, not time, so the result is deterministic. At the
 far is returned. `healing` and the administration commands call `make_plan`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -15,8 +15,6 @@ The rows of *reference tables* all lie in `REFERENCE_RANGE`. Once there is such 
 that one position besides its key ranges, in all zones. Masks and `Ring.owners` ignore this.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

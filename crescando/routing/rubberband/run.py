@@ -6,8 +6,6 @@ arithmetically. The others are grouped by the bit mask of their ranges. Short ru
 loop.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise, starmap
 from operator import gt
 from typing import Any

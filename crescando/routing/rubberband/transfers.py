@@ -5,8 +5,6 @@ starts: the first at which the sender has all the data to send, that is, `awaite
 At that position, the sender takes a snapshot and the receiver starts buffering writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ The processes of one zone, in ring order, form its *circle*. `Rubberband` calls 
 is found by backtracking over the nodes' labels; after `STEPS_MAX` steps, the search raises `PluginError`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations_with_replacement

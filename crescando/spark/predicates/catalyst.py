@@ -1,7 +1,5 @@
 """Copy the condition of an analyzed Spark plan from the JVM, with its constant parts evaluated."""
 
-from __future__ import annotations
-
 import struct
 from decimal import Decimal
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Divide a predicate in Spark's SQL at its outermost ANDs, so that each part can be resolved alone."""
 
-from __future__ import annotations
-
 import re
 
 _TOKEN = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`|--|/\*|[\w.]+|\S""", re.DOTALL)

@@ -4,8 +4,6 @@ This needs no Spark. A part that Spark rejects has only one meaning, and so need
 one on which the store fails for some rows, since that selects no wrong row.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A resolved predicate, as it passes from the driver to Spark's planners and tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -11,8 +11,6 @@ For example, on a table with a ``timestamp`` column ``ts``, in a session in Euro
   use the wrong zone.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial, reduce
 from typing import Any

@@ -1,7 +1,5 @@
 """What a Spark session can report about a predicate."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ that depend on the time zone or can fail on a row. The result has no parameters,
 Spark's options.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import re

@@ -1,7 +1,5 @@
 """The time zone of a Spark session: its name where the session is out of reach, and its rules."""
 
-from __future__ import annotations
-
 import datetime as dt
 import os
 import re

@@ -4,8 +4,6 @@ Janino, which Spark ships, compiles the rule, so that the connector needs no JAR
 generics nor lambdas. The classes exist only in the driver, so no task may refer to them.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import cache, wraps
 from importlib.resources import files

@@ -4,8 +4,6 @@ Only the listed operators and types are accepted: those that mean the same in bo
 time zone and ANSI mode, and that cannot fail on a row. Constants become parameters, never SQL.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from base64 import b64decode

@@ -4,8 +4,6 @@ It descends recursively, in layers. `cursor`, `expressions`, `calls` and `querie
 PostgreSQL's has `writes` and `merges`, and for DDL `storage`, `elements`, `alterations` and `definitions`.
 """
 
-from __future__ import annotations
-
 from crescando.catalog.constraints import quoted
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO

@@ -1,7 +1,5 @@
 """Parses ALTER TABLE, VIEW and INDEX."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.errors import PostgresError

@@ -1,7 +1,5 @@
 """Parses function calls, with the clauses of aggregates and window functions."""
 
-from __future__ import annotations
-
 from abc import ABC
 
 from crescando.sql.dialects import SYSTEM_SCHEMAS, Level

@@ -1,7 +1,5 @@
 """Parses COPY and validates its options, for the server and the command line."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The parser's position in the tokens, its errors, and the names that all statements share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Self, TypeVar
 

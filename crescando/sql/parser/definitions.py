@@ -1,7 +1,5 @@
 """Parses DDL, and the utility statements that accompany it in scripts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.errors import StatementError

@@ -1,7 +1,5 @@
 """Parses the columns and constraints that CREATE TABLE and ALTER TABLE share."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses operators and the expressions between them."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

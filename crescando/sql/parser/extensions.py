@@ -1,7 +1,5 @@
 """Parses the statements on extensions, which have no effect: the store's are always installed."""
 
-from __future__ import annotations
-
 from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 

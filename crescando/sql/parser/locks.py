@@ -1,7 +1,5 @@
 """Parses LOCK."""
 
-from __future__ import annotations
-
 from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node
 

@@ -4,8 +4,6 @@ Each of its ``expressions`` is a ``when`` node. The `value` of that is a `Match`
 an ``update``, ``delete`` or ``insert`` without a table, or ``nothing``.
 """
 
-from __future__ import annotations
-
 from crescando.sql.parser.writes import Writes
 from crescando.sql.tree import Match, Node
 

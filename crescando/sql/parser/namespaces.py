@@ -1,7 +1,5 @@
 """Parses the statements on schemas, and the words that make an object temporary."""
 
-from __future__ import annotations
-
 from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.parser.queries import TEMPORARY
 from crescando.sql.tree import Node

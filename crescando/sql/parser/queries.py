@@ -1,7 +1,5 @@
 """Parses queries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.sql.parser.calls import CallParser

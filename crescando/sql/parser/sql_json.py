@@ -5,8 +5,6 @@ statement can name such a function. RETURNING becomes a cast of a call that is `
 or ``returning jsonb``.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from crescando.sql.parser.expressions import ExpressionParser

@@ -1,7 +1,5 @@
 """Parses the storage parameters of tables and indexes, which either place a table or only tune PostgreSQL."""
 
-from __future__ import annotations
-
 import re
 
 from crescando.sql.parser.merges import Merges

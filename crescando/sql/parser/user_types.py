@@ -1,7 +1,5 @@
 """Parses the statements on enums and domains."""
 
-from __future__ import annotations
-
 from crescando.sql.dialects import Level
 from crescando.sql.parser.definitions import DefinitionParser
 from crescando.sql.tree import Node

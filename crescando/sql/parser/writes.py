@@ -1,7 +1,5 @@
 """Parses INSERT, UPDATE and DELETE."""
 
-from __future__ import annotations
-
 from crescando.sql.parser.queries import QueryParser
 from crescando.sql.tree import WRITES, Node
 

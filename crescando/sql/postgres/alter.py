@@ -5,8 +5,6 @@ that PostgreSQL rejects: those that combine RENAME with other actions and, in an
 change a column or constraint in an earlier pass than the one that adds it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from crescando.catalog.constraints import Check, ForeignKey

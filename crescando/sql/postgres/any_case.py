@@ -5,8 +5,6 @@ with `WORDS` set, so a valid statement keeps its meaning. Even then, an exact ma
 The same attempt finds a stored name of over 63 bytes, which PostgreSQL's rules truncate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Set
 from contextvars import ContextVar
 

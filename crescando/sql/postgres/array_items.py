@@ -1,7 +1,5 @@
 """The items of an array literal, through which statements with arrays of one length share their plan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import TypeVar

@@ -4,8 +4,6 @@ A constructor remains a list of items, and a parameter a Python list, until `sca
 That lets ``= ANY`` become IN. A vector is stored as its string. Elements of char(n) keep their padding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

@@ -6,8 +6,6 @@ If a key is stored as ``'A0EEBC999C0B4EF8BB6D6BB9BD380A11'``, reading that const
 does not, since its clients have always relied on the normal form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """A bound expression with its PostgreSQL type, and the literals and parameters that it depends on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -8,8 +8,6 @@ All others stay, so their translation holds for any literals.
 - If parameters can, each execution decides: its conversions receive NULL, and its refusal is not raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

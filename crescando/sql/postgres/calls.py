@@ -1,7 +1,5 @@
 """Binds function calls, with the clauses of aggregates and window functions."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC
 from collections.abc import Sequence

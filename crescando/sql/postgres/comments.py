@@ -1,7 +1,5 @@
 """Binds COMMENT; `crescando.query.ddl.comments` executes it."""
 
-from __future__ import annotations
-
 from crescando.catalog.names import DATABASE_ENTRY, Namespace, has_database
 from crescando.catalog.namespaces import new_entry
 from crescando.catalog.remarks import parts_of

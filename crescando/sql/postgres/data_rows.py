@@ -1,7 +1,5 @@
 """Encodes result columns of the common types as DataRow messages, in one call of a compiled kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Binds the statements that define tables, indexes and views."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

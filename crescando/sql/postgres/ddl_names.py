@@ -3,8 +3,6 @@
 `PostgresParser.relation` gives each such name a ``role``: "relation", "type" or "index".
 """
 
-from __future__ import annotations
-
 from crescando.catalog.names import Namespace, marker_of, namespace_of
 from crescando.catalog.namespaces import ON_COMMIT
 from crescando.errors import PostgresError

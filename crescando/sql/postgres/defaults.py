@@ -4,8 +4,6 @@ PostgreSQL converts the default as it was written to each new type. For example,
 while its column is an integer, and 0.99 again after a change to numeric.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from crescando.errors import PostgresError

@@ -10,8 +10,6 @@ The binder therefore parses strings in the creator's zone, and gives all convers
 indexes are not deferred, since they must mean the same to all writers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Input functions do not know where a value goes, and a storage process reports on
 failure keeps the bookkeeping out of statements that succeed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple

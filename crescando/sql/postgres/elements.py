@@ -1,7 +1,5 @@
 """Binds the columns and constraints that CREATE TABLE and ALTER TABLE share."""
 
-from __future__ import annotations
-
 from crescando.sql.postgres.defaults import default_of
 from crescando.sql.postgres.deferral import deferring
 from crescando.sql.postgres.deparse import recorded

@@ -1,7 +1,5 @@
 """The correspondence between the store's column types and PostgreSQL's."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.schema import DataType, TableSchema

@@ -5,8 +5,6 @@ binder records the better type in `Value.frame_type`, which affects neither the 
 numerics, and what is computed from them without rounding, have none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

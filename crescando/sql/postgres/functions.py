@@ -1,7 +1,5 @@
 """PostgreSQL's functions, aggregates and window functions. `supplements` has those that it lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial, reduce
 

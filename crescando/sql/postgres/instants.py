@@ -1,7 +1,5 @@
 """The output of ``timestamptz`` in a session's zone. See `zones` for settings."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.catalog.datatypes.temporal.datetime_strings import format_instant

@@ -3,8 +3,6 @@
 ``SELECT now() - INTERVAL '2' HOURS`` is valid: it subtracts two seconds, and names the result ``hours``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -3,8 +3,6 @@
 The store sees only strings, so rows are grouped by the canonical form and show one of the stored spellings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

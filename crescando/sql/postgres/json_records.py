@@ -1,7 +1,5 @@
 """Binds ``json[b]_to_record[set]``, whose columns the alias defines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

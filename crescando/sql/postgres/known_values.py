@@ -1,7 +1,5 @@
 """Evaluates the bound conditions that depend only on constants and parameters, as far as that is simple."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Sequence
 from decimal import Decimal

@@ -9,8 +9,6 @@ Translation code that reads a literal must record that: ``pinned`` for its value
 property of it. If a shared plan fails, the statement is bound as written, so that the error quotes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 
 from crescando.catalog import sequences

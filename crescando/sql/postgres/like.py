@@ -1,7 +1,5 @@
 """Binds LIKE in CREATE TABLE."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Reads literals as PostgreSQL's input functions do, and returns them as nodes of the store's tree."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import UTC

@@ -1,7 +1,5 @@
 """Binds what a statement takes from a source: its collation, its formats, and ``money`` and ``citext``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Binds IN with a list. A long one that the store would expand into comparisons becomes a subquery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

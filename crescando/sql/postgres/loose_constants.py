@@ -3,8 +3,6 @@
 1 and 0 become Booleans, ``x'00ff'`` becomes bytes, and a ``uuid`` parameter becomes a string or 16 bytes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import partial

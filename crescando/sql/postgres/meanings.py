@@ -4,8 +4,6 @@ A `Meaning` is derived for each expression, as PostgreSQL derives its collation.
 use keys, and some functions are replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

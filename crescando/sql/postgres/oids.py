@@ -1,7 +1,5 @@
 """The object identifiers, names and sizes of PostgreSQL's built-in types."""
 
-from __future__ import annotations
-
 from crescando.catalog import user_types
 from crescando.catalog.datatypes import POSTGRES
 from crescando.catalog.datatypes.registry import PostgresType

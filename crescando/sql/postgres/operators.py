@@ -1,7 +1,5 @@
 """PostgreSQL's operators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

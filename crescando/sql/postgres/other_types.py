@@ -1,7 +1,5 @@
 """Resolves the names of types that PostgreSQL lacks, such as ``datetime`` and ``int64``."""
 
-from __future__ import annotations
-
 from crescando.sql.postgres import locales
 from crescando.sql.postgres.reader import PostgresParser, use_built_in
 from crescando.sql.postgres.resolver import Resolver

@@ -1,7 +1,5 @@
 """Lets the clauses of a SELECT use the aliases of its outputs, where PostgreSQL would find no such name."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Chooses among the overloads of a function or operator, by the rules of PostgreSQL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A reader returns the value that the function in `literals` would put into its no
 other spelling and for invalid input, which that function then reads or reports.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, timedelta

@@ -3,8 +3,6 @@
 An item without a NOT NULL column gets a constant one, which only the join can turn into NULL.
 """
 
-from __future__ import annotations
-
 from crescando.sql.postgres.scope import PRESENT, Scope
 from crescando.sql.tree import Node, identifier, literal, table_alias
 

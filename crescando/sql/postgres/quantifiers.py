@@ -1,7 +1,5 @@
 """Binds ``value operator ANY (array)`` and ALL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

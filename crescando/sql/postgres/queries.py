@@ -1,7 +1,5 @@
 """Binds queries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from operator import is_

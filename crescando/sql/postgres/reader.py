@@ -1,7 +1,5 @@
 """The parser, set up for PostgreSQL's dialect, whose built-in types it resolves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.catalog.datatypes import STORED_AS

@@ -1,7 +1,5 @@
 """Orders the queries of WITH RECURSIVE, and refuses the recursions that PostgreSQL refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from graphlib import CycleError, TopologicalSorter
 

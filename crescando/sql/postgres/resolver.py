@@ -1,7 +1,5 @@
 """Resolves the names of a session to stored names; see `crescando.catalog.names`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.catalog.constraints import Unique

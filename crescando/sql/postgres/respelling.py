@@ -4,8 +4,6 @@
 that they never see: WITH queries, the columns that a write or a definition lists, and the tables of DDL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from crescando.catalog.source_objects import objects_of

@@ -1,7 +1,5 @@
 """The conversions that the client evaluates, such as those that need the catalog of a server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

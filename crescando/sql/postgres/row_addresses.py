@@ -4,8 +4,6 @@ Rows have no addresses. All count as lying within the first page, so ranges that
 row once, and one statement reads them all.
 """
 
-from __future__ import annotations
-
 import re
 
 from crescando.errors import PostgresError

@@ -10,8 +10,6 @@ The engine has no row type, so the binder represents a row such as ``ROW(1, 'a b
 do not sort as the rows do, since ``(10)`` precedes ``(9)``, so sorting uses the function ``record_key``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 A rule returns None if it does not apply to its operands. Rules precede the overloads of the registry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

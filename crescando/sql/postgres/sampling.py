@@ -1,7 +1,5 @@
 """Binds TABLESAMPLE. Tables have no pages, so both methods select each row independently."""
 
-from __future__ import annotations
-
 from crescando.errors import PostgresError
 from crescando.sql.postgres.types import FLOAT8
 from crescando.sql.postgres.values import Value, required

@@ -4,8 +4,6 @@
 schema that is spelled so, as releases up to 0.8.0 stored it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.catalog.names import SCHEMA, SCHEMA_ALIAS, SCHEMA_ENTRY

@@ -4,8 +4,6 @@ Invariant: a bound query qualifies each column by the label of its item, and no 
 an enclosing query. No output or inner item can therefore capture a column, in the tree or in a stored view.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache

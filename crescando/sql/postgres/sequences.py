@@ -1,7 +1,5 @@
 """Binds the functions on sequences, their use in FROM, and the names in their DDL."""
 
-from __future__ import annotations
-
 from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
 from crescando.catalog.sequences import FUNCTIONS, find_sequence, owned_by
 from crescando.compute.functions.formatting import quote_ident

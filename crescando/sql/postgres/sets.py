@@ -1,7 +1,5 @@
 """Binds the functions that return the elements of arrays or a series, and turns any set into rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

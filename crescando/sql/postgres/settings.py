@@ -1,7 +1,5 @@
 """The values of settings that embedded sessions and the server have in common."""
 
-from __future__ import annotations
-
 import re
 
 import crescando

@@ -1,7 +1,5 @@
 """Makes the copies of a volatile expression share one value, by a numbered call of `ONE_VALUE`."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from msgspec.structs import replace

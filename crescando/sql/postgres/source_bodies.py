@@ -1,7 +1,5 @@
 """Parses the body of a source's function, and resolves the names of its parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A statement with such a *difference* is refused. A view of the source records it, and its readers are refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache

@@ -4,8 +4,6 @@ PostgreSQL looks those up in the search path, and otherwise casts the operands t
 and the comparison of composite values use the operator class of the type, which needs no path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

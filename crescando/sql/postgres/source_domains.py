@@ -1,7 +1,5 @@
 """Tracks which values have a domain on their source, since that selects among overloads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.sql.postgres.bound_values import Value

@@ -1,7 +1,5 @@
 """Chooses among the overloads of a source's function, with its defaults, named and polymorphic arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the settings on which an expression depends, among those that the store cannot take from a source."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

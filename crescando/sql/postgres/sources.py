@@ -1,7 +1,5 @@
 """Binds the items of FROM."""
 
-from __future__ import annotations
-
 from abc import ABC
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Splits a bound SELECT into nested queries, where the store would evaluate its parts in another order."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache

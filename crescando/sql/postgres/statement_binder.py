@@ -1,7 +1,5 @@
 """The binder of a whole statement. It adds MERGE to the queries and writes that its base classes bind."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses, classifies and binds one statement, without a cache."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ These rules apply only after those of PostgreSQL and the functions of a source, 
 meaning. The system catalogs do not list them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.compute.functions.registry import FAMILY_OF, NAMES, Function

@@ -5,8 +5,6 @@ Applications write an optional filter as ``$1 = '' OR status = $1``, and an opti
 so each combination of the switches' values gets a plan without them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count

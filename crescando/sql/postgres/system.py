@@ -4,8 +4,6 @@ Both read the `SystemSession` that the server passes to `Translated.bind`. An ar
 list, and a value of an OID alias type such as ``regclass`` by its OID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat

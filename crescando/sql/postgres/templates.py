@@ -1,7 +1,5 @@
 """Turns a bound tree into statements for the executor, as written or with parameters for its literals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import cached_property, partial
 from typing import Any

@@ -5,8 +5,6 @@
     SELECT s.a FROM (SELECT a, b FROM t) s QUALIFY rank() OVER (ORDER BY s.b) <= 3 ORDER BY s.b
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.errors import PostgresError

@@ -1,7 +1,5 @@
 """Caches translations, by their string and by their shape without literals."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

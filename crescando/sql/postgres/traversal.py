@@ -3,8 +3,6 @@
 Each is a string, or an array of them, with the text form of a row. Its `Meaning` makes it sort by its fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

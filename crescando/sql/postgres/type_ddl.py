@@ -1,7 +1,5 @@
 """Binds the statements on enums and domains; `crescando.query.ddl.user_types` executes them."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from msgspec.structs import replace

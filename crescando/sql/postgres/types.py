@@ -1,7 +1,5 @@
 """PostgreSQL's types as the binder tracks them, and how the store represents each."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from crescando.catalog.datatypes import POSTGRES, STORED_AS, TYPES

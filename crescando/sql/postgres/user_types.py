@@ -1,7 +1,5 @@
 """Resolves the names of enums and domains, and binds casts to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

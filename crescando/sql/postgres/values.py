@@ -1,7 +1,5 @@
 """Builds bound expressions, and converts them between types."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Sequence
 from functools import cache, partial

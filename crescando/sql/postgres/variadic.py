@@ -1,7 +1,5 @@
 """Binds calls whose last arguments are the elements of an array, as in ``concat(VARIADIC tags)``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.errors import PostgresError

@@ -1,7 +1,5 @@
 """Splits statements at their literals, and reuses a translation for other values of them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable, Sequence, Set
 from functools import cached_property, partial

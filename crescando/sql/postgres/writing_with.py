@@ -1,7 +1,5 @@
 """Binds a statement whose WITH clause has an INSERT, UPDATE, DELETE or MERGE."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

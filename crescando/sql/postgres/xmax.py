@@ -3,8 +3,6 @@
 The store has no transaction ids in its rows, so it supports only the comparisons of ``xmax`` with zero.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.catalog.constraints import Unique

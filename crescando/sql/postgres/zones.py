@@ -4,8 +4,6 @@ A *setting* is the canonical value of ``TimeZone``, or an empty string for UTC. 
 storage nodes receive definitions (see `catalog.datatypes.temporal.zones`).
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable

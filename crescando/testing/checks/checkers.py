@@ -5,8 +5,6 @@ the papers. The properties and their names follow RB13, Appendix 1 (§9.1.2), an
 *correct* if it is alive and was never declared failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Set
 from itertools import pairwise
 

@@ -4,8 +4,6 @@ It shares no code with `GroupsConfig`, not even message decoding, and searches e
 calculating.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

@@ -5,8 +5,6 @@ that clients have seen. Afterwards each part of the result is compared with the 
 reports, and that position with the recorded ones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

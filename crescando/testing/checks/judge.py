@@ -4,8 +4,6 @@ It shares no code with the routers and processes learned batches one message at 
 supplies the expected destinations, and can be independent of the Config under test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol

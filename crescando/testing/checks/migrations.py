@@ -3,8 +3,6 @@
 Several applications can migrate their own tables at once. They share only the table ``history``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -5,8 +5,6 @@ The engine must then hold every range that its process owns, and each range that
 model's rows, each once, and the model's digest. Hence all replicas agree at every sampled position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The checker sees only what applications saw, and log positions; it knows nothing
 cuts. A write with an unknown outcome forks the replay, and later observations eliminate branches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The checker knows nothing of the client's rules. It compares the model's answer before and after each write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.roles.protocol.requests import ReadOutcome

@@ -3,8 +3,6 @@
 Only the reference log is used, never the state of a simulated process.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Recorders wrap two interfaces of the production cores: the multicast endpoint of
 the atomic broadcast of each router.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 from operator import attrgetter

@@ -4,8 +4,6 @@ One small table and a few statement shapes suffice to detect a lost, duplicated,
 operation.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

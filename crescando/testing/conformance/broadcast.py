@@ -23,8 +23,6 @@ failure      A member raises an exception or stops without cause.
 ===========  ==========================================================================
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The channel rules of `check_transport`: one small scenario each, listed in `CHANNEL_RULES`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -26,8 +26,6 @@ slow                A call exceeds the time limit three times in a row.
 ==================  ====================================================================
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence

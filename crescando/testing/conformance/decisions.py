@@ -1,7 +1,5 @@
 """A Config's decision on a message, formatted so that two processes can compare it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The application process of the multicast tests, which records and checks its endpoint's events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

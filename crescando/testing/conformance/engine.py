@@ -4,8 +4,6 @@
 regardless of row order. Optional capabilities are checked only if the engine offers them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, cast

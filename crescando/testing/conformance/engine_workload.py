@@ -1,7 +1,5 @@
 """Random tables and operations for `check_engine`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The process of the broadcast tests, which drives one member and manages its connections and snapshots."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

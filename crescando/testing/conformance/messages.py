@@ -4,8 +4,6 @@ The messages depend only on the random generator and the Config's sorted members
 deliberately invalid and must be refused.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

@@ -26,8 +26,6 @@ failure         A process raises an exception.
 ==============  ==========================================================================
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Check a `Partitioner` on sample keys: positions are repeatable, and pruning omits no matching key."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -9,8 +9,6 @@ Invariants:
 - A read may be refused, wholly or in part. Without faults it is never silently dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The error that conformance tests raise."""
 
-from __future__ import annotations
-
 
 class ConformanceError(AssertionError):
     """An implementation violates the contract of its interface.

@@ -1,7 +1,5 @@
 """Check that the scopes of a destset are well-formed and disjoint, and cover the message's ranges."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
 

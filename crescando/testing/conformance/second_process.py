@@ -4,8 +4,6 @@ The parent sends each walk's initial Config and messages. The child, which is th
 imports the plug-in's class and returns its decisions as strings.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The simulator of the broadcast and multicast tests: real `Pump` drivers on a simulated network."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Check a transport plug-in: the channel rules, then listening, authentication and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tempfile

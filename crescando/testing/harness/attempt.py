@@ -3,8 +3,6 @@
 The verdict includes the fault schedule, so that such a seed can be replayed and shrunk like any other.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Sequence
 from typing import Protocol

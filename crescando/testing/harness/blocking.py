@@ -4,8 +4,6 @@ Each call has a thread, but only one thread runs at a time: a call that waits ha
 simulator, which resumes it from an event. Runs therefore stay deterministic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

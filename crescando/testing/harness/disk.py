@@ -1,7 +1,5 @@
 """A simulated disk that loses unsynchronized writes, tears them and fails."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The constructors from which a simulated world builds its processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

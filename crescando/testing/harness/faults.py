@@ -3,8 +3,6 @@
 A schedule is a plain list of timed faults, so that a failing one can be printed and shrunk.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Run the real client API, and asyncio programs that use it, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

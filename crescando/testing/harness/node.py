@@ -6,8 +6,6 @@ Invariants:
 - A core sees only its own monotonic clock, which may drift and jump ahead.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

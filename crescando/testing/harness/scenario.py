@@ -3,8 +3,6 @@
 To test a plug-in with the built-in faults and checkers, write a `Scenario` for it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

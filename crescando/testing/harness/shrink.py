@@ -5,8 +5,6 @@ applied to the list of faults and then to their durations. The seed stays the sa
 change the message delays that are drawn after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Format fault schedules, verdicts and traces for printing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.testing.checks.trace import Trace

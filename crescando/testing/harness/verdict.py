@@ -1,7 +1,5 @@
 """The result of a simulated run; unrelated to a router's verdict on a message."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from crescando.testing.checks.checkers import Violations

@@ -7,8 +7,6 @@ Overlapping faults do not nest: if two cut or slow the same link, or change the 
 to end restores it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -3,8 +3,6 @@
 A function draws its victims, and does nothing if there are none or the system could not survive the fault.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ It is the minimum that exercises every ordering rule: destinations and scopes de
 configuration messages, some messages are refused, and processes join, leave, move and are declared failed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Mapping, Sequence

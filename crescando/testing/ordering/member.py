@@ -1,7 +1,5 @@
 """A minimal application process for the ordering simulation."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

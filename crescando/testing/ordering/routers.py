@@ -5,8 +5,6 @@ membership that is or may come into effect. That includes undecided changes, bec
 value that only one router accepted.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

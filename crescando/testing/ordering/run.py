@@ -1,7 +1,5 @@
 """Run one seed of the ordering simulation: inject faults, recover, and check the invariants."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from functools import partial

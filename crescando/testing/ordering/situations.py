@@ -3,8 +3,6 @@
 The observer does not affect the run. It counts situations that occur, not faults meant to cause them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.consensus.base import Ballot

@@ -1,7 +1,5 @@
 """Router settings of the ordering simulation, drawn from the seed."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

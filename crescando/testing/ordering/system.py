@@ -8,8 +8,6 @@ must get through even when the data window is full. Another member's accusation 
 data.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

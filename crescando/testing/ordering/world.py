@@ -1,7 +1,5 @@
 """The ordering simulation: an `OrderSystem` that injects scheduled faults."""
 
-from __future__ import annotations
-
 import random
 
 from crescando.testing.harness.faults import Fault

@@ -4,8 +4,6 @@ They record what they observe in an `Observations`, which `testing.checks.serial
 Each table has a key ``k``, a value ``v`` and a group ``g``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 It differs from the world of `transactions` only in its applications, and in always using the scan engine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Sequence

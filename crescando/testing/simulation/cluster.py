@@ -4,8 +4,6 @@ The cores, the pump and the assembly are those of production. Only the clock, th
 engine work are simulated, so the seed alone reproduces a run.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 The checks state the constraints directly, and share no code with their enforcement.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

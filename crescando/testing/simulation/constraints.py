@@ -4,8 +4,6 @@ The values come from small domains, so that most statements collide. Each of thr
 snapshots throughout, and checks them with `constraint_audit` and against what statements have reported.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence

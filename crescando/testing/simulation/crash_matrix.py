@@ -4,8 +4,6 @@ A round simulates a cluster under load, begins a ring change, and crashes one pr
 reaches a given step (see `stages`). One client only reads, to measure how long any row is unavailable.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

@@ -8,8 +8,6 @@ No fault removes the last replica of a range, in the current ring or in one that
 the majority of the supervisors.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ No constraint protects what the applications rely on: that a room has one bookin
 total. Only their locks do, or the validation of the serializable transactions that run with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

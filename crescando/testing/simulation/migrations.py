@@ -3,8 +3,6 @@
 Each application checks its tables before each attempt, and so also after every failure.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

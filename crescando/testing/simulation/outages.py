@@ -5,8 +5,6 @@ Crashes spare one replica of each range, whether or not it is responding. No fau
 from a working cluster for the suspicion timeout, so none may be expelled.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The caller's checker sees rows read from the engines and the labels that the nod
 depends neither on the plug-in's verdicts nor on the ring's idea of ownership.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -6,8 +6,6 @@ first copies the reference tables to all processes. For example, a run may go fr
 crash a receiver during the copy. The workload's reads must be correct throughout.
 """
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Run one seed of the cluster simulation: inject faults, recover, and check the invariants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

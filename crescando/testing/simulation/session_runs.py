@@ -1,7 +1,5 @@
 """What the worlds of real sessions share: their clusters, their faults and the course of a run."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 After a power failure the cluster restarts from its disk in the same run, and the sessions rejoin it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

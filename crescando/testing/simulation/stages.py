@@ -4,8 +4,6 @@ Steps are detected from the Configs of routers and storage processes and from ca
 independently of the storage role's own bookkeeping.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -1,7 +1,5 @@
 """One seed of transactions and change feeds under faults, ring changes and restarts from disk."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

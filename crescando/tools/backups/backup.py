@@ -8,8 +8,6 @@ A restore creates the tables without enforced constraints, runs one load per tab
 constraints, which validates them. Foreign keys may therefore form cycles.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The Parquet files of a backup, in types that other programs can read."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

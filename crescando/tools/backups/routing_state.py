@@ -5,8 +5,6 @@ restore cannot leave complete tables without it. Meanwhile, the restoring sessio
 refusals for those tables. A state that cannot be applied causes a warning, and the rows are restored anyway.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable
 from contextlib import suppress

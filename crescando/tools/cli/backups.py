@@ -5,8 +5,6 @@ The first two copy all tables between a directory and a cluster or embedded stor
 its router majority (`cluster.nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from contextlib import chdir

@@ -1,7 +1,5 @@
 """Runs ``COPY ... FROM stdin`` with its data, in the text format that pg_dump writes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from contextvars import copy_context

@@ -1,7 +1,5 @@
 """``crescando dashboard``: serve the status page of a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -3,8 +3,6 @@
 `crescando.files` detects formats and does the work; this module adds options, progress and signal handling.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

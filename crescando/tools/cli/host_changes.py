@@ -5,8 +5,6 @@ after a failure. They copy no file to another machine, but `remove` and `replace
 extend their deny-lists.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """The arguments of ``crescando hosts``. `host_changes` implements its commands."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Any

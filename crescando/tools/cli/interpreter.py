@@ -1,7 +1,5 @@
 """Execute SQL statements and dot commands (``.tables``), and print the results, for `sql` and `shell`."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the statements of a dump. What the store refuses, but no row depends on, is skipped with a warning."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Each module's ``register`` adds its subcommands, which import their implementati
 is fast. ``demo``, defined here, compares ad hoc queries with SQLite and then runs a failure drill.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -1,7 +1,5 @@
 """Printing query results as aligned tables, CSV or JSON, without letting data control the terminal."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

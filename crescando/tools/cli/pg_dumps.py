@@ -1,7 +1,5 @@
 """The conventions of pg_dump: its header and its settings."""
 
-from __future__ import annotations
-
 import re
 
 SKIPPED = re.compile(r"(?is)select\s+(?:pg_catalog\.)?set_config\('search_path',\s*'(?:public)?',\s*false\)")

@@ -3,8 +3,6 @@
 The ``version`` column is the plug-in's compatibility version, not that of its distribution.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from importlib.metadata import EntryPoint

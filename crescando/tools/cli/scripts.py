@@ -3,8 +3,6 @@
 A command is a statement, a COPY with its data, or a line that begins with a dot or a backslash.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The interactive prompt: line editing, history and completion. Imported only when a shell starts."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

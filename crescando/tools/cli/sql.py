@@ -4,8 +4,6 @@ Both pass commands to an `interpreter.Interpreter` on the store that ``--db`` na
 transaction that is left open. With redirected input, ``shell`` behaves like ``sql``.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

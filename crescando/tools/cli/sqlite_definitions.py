@@ -5,8 +5,6 @@ in the store's grammar, which shares SQLite's truncating casts, order of NULLs a
 printed by `crescando.sql.postgres.reflection`. One that has no equivalent is passed on as it is written.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

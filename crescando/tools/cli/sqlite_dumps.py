@@ -1,7 +1,5 @@
 """The conventions of SQLite's ``.dump``: suspended foreign keys, one transaction, and internal tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

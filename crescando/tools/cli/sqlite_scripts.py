@@ -4,8 +4,6 @@ The types of a table depend on all its rows, and a foreign key can precede its p
 therefore written last, when the whole script has been read.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

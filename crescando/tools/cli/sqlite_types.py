@@ -6,8 +6,6 @@ For example, ``NUMERIC(6,2)`` stays as it is if it holds 0.99, but becomes ``NUM
 0.125, and ``DATETIME`` becomes ``BIGINT`` if it holds Unix times.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

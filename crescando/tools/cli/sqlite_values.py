@@ -1,7 +1,5 @@
 """Read the INSERT statements of SQLite's dumps, and write their values as PostgreSQL's constants."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import NamedTuple

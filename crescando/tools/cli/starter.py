@@ -1,7 +1,5 @@
 """``crescando init``: write a starter cluster file."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Open the store that ``--db`` names for the SQL and file commands: a directory, a URL or ``:memory:``."""
 
-from __future__ import annotations
-
 import argparse
 import fnmatch
 from collections.abc import Iterator

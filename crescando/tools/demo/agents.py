@@ -4,8 +4,6 @@ An agent submits without waiting until its window is full, then collects outcome
 the window is free.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

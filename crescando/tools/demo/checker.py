@@ -4,8 +4,6 @@ Expected values come from the SQLite replay in `crescando.tools.demo.replay`. Vi
 `CheckSummary`.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter, deque

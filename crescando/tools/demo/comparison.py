@@ -4,8 +4,6 @@ Each system runs the same sequence of queries from its start, for a fixed time. 
 conversion of results to tuples are timed; loading, indexing and one warm-up query of each kind are not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import statistics

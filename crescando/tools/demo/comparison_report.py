@@ -1,7 +1,5 @@
 """The result of the comparison with SQLite, and its printed form."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

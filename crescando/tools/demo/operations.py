@@ -5,8 +5,6 @@ independently, so that the two cannot share a mistake. Timestamps are strings, a
 inclusive.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.tools.demo.flights import Row

@@ -1,7 +1,5 @@
 """Seeded ad hoc queries on the flights, in SQL that crescando and SQLite both accept."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple

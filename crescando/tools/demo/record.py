@@ -1,7 +1,5 @@
 """The outcome of each demo operation, as recorded by an agent for the checker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -4,8 +4,6 @@ The SQL is written independently of crescando's own SQL layer. Each row has an e
 the log position of its last write, so that a difference in the final state can be attributed to that write.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The result of the failure drill: whether it passed (`DemoReport.failures`), and its table or JSON form."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Sequence

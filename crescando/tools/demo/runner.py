@@ -4,8 +4,6 @@
 outcomes.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import threading

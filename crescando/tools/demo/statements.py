@@ -3,8 +3,6 @@
 Some predicates are expressions and others are SQL strings, so that the demo checks both forms.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any

@@ -3,8 +3,6 @@
 Streams depend only on the seed and the flights, never on results, so they are reproducible.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta

@@ -12,8 +12,6 @@ Values may be large, so routers send them directly to each other. A leader marks
 deposed leader's unmarked values are never decided.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial

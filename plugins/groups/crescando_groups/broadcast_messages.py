@@ -1,7 +1,5 @@
 """The messages that routers exchange under the consensus plug-in ``groups``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

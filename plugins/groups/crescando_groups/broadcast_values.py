@@ -4,8 +4,6 @@ The stream decides which leader's value fills each instance. This module finds t
 from the leader, is fetched from a peer, or is covered by a peer's snapshot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any

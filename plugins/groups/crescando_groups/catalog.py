@@ -1,7 +1,5 @@
 """Select the first protocol in `_PREFERRED` that gives the requested guarantees, and validate options."""
 
-from __future__ import annotations
-
 import inspect
 import random
 import time

@@ -3,8 +3,6 @@
 A *turn* is one call of `Member.flush`, which follows any input or timeout.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Credit-based flow control, for `Member` and for protocols that apply their own blocking rule."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from crescando_groups.context import Channel, Context

@@ -4,8 +4,6 @@ One lock guards the core. Application threads call it directly; connections, fra
 in the event loop's thread, so frames cannot cross a change of connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The errors that this package adds to those of crescando."""
 
-from __future__ import annotations
-
 from crescando.errors import ClosedError, DeadlineError
 
 

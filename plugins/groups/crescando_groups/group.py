@@ -1,7 +1,5 @@
 """The application's handle on one member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from types import TracebackType

@@ -4,8 +4,6 @@ Packets are numbered, kept until acknowledged, and sent again on a new connectio
 after a timeout that grows with each false suspicion. `Member` has one `Link` per peer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """A replicated log for the multicast protocols: members forward values to a Multi-Paxos leader."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import reduce

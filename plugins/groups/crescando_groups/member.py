@@ -1,7 +1,5 @@
 """The core of one member: a protocol, its links and flow control. The simulator and the runtime drive it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

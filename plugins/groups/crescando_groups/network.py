@@ -4,8 +4,6 @@ Each connection begins with a `Greeting` in both directions. The `Driver`, which
 connection only after the greeting is accepted, so an incompatible or restarted peer cannot affect it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

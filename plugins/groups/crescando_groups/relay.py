@@ -1,7 +1,5 @@
 """Carries packets from group to group, optionally through one leader per group (SC09 section 5.2)."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import islice

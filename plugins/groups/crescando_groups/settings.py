@@ -1,7 +1,5 @@
 """Timeouts and limits that all protocols share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 
 from crescando.errors import SpecError

@@ -1,7 +1,5 @@
 """The fixed division of members into groups, typically one group per site."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 Run it with ``python plugins/groups/examples/primary_backup.py``.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

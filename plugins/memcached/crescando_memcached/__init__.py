@@ -1,7 +1,5 @@
 """The engine plug-in ``memcached``: each storage node keeps its rows in its own memcached server."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import threading

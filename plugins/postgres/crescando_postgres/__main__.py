@@ -1,7 +1,5 @@
 """The command ``crescando-postgres``."""
 
-from __future__ import annotations
-
 from crescando.common.logs import get_logger
 from crescando_postgres import hangup
 

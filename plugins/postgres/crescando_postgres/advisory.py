@@ -1,7 +1,5 @@
 """The advisory locks of one session and of its transaction. All state belongs to the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The logins, and their SCRAM-SHA-256 exchange."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

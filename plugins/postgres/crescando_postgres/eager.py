@@ -9,8 +9,6 @@ Invariants:
 - Between input and its next wait, the coroutine has no current task, and cannot use ``asyncio.timeout``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections.abc import Coroutine, Generator

@@ -1,7 +1,5 @@
 """The address that the server listens on, and its TLS settings."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """`PgError`, and the wording and fields with which the errors of the store are reported."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager

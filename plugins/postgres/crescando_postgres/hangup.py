@@ -3,8 +3,6 @@
 Importing this module installs it, so that the signal cannot end the process while the larger modules load.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

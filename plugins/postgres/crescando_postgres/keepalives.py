@@ -1,7 +1,5 @@
 """TCP keepalives, with which the server notices that a client's host has vanished."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import NamedTuple

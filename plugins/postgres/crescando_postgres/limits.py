@@ -1,7 +1,5 @@
 """The limits that bound what clients can make the server hold."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, fields
 

@@ -1,7 +1,5 @@
 """The buffered output of a connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 CHUNK_BYTES = 64 * 1024

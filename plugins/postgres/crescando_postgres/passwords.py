@@ -1,7 +1,5 @@
 """Passwords from files and environment variables."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -7,8 +7,6 @@ A statement of a new shape takes milliseconds to plan. Such statements start one
 served in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 

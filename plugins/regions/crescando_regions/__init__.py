@@ -3,8 +3,6 @@
 In the placement interface (`zones`, `allows`), a zone is a named interval of the ring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Any

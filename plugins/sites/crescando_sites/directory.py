@@ -1,7 +1,5 @@
 """A router's record of the sites: their nodes, routers, coordinators (Paxos leaders) and heartbeats."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from crescando.consensus import Membership

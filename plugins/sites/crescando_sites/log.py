@@ -7,8 +7,6 @@ A site adopts a view only from a primary that is active in its current view. Vie
 contain a majority of the sites, so any two share a site, which refuses a primary that was removed.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.consensus import NO_BALLOT

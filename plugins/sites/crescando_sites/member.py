@@ -12,8 +12,6 @@ sites). The first survivor then orders a `Claim` of the new view, which is *esta
 have adopted it. Coordinators announce their views in `Beacon` messages.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence

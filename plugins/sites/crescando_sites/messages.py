@@ -1,7 +1,5 @@
 """Messages between sites, and the records of a site's Multi-Paxos log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

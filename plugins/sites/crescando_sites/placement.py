@@ -1,7 +1,5 @@
 """The placement that lets every site serve all rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 

@@ -1,7 +1,5 @@
 """The primary coordinator's replication to the backup sites, for the duration of one ballot."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from dataclasses import dataclass

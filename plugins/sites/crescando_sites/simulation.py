@@ -1,7 +1,5 @@
 """Runs `Sites` members in virtual time, with faults, and checks the values that they learn."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -4,8 +4,6 @@ Files are addressed as ``/proc/self/fd/N/NAME``. This avoids the 107-byte limit 
 directory cannot be swapped between its check and its use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

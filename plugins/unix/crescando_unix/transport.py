@@ -1,7 +1,5 @@
 """The transport plug-in ``unix``: a socket file per port, with peers checked by ``SO_PEERCRED``."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pwd

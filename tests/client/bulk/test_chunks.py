@@ -1,7 +1,5 @@
 """Rows of a staged part, cut into chunks that are what they were, whatever pieces they came in."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Loads that are driven from elsewhere, and such as are named only by who commits them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

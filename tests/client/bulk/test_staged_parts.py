@@ -1,7 +1,5 @@
 """Parts and ends of loads whose cluster is slow: a wait that ends early loses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import Future
 from typing import Any

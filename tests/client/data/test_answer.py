@@ -1,7 +1,5 @@
 """Answers: the same rows in every form; merging and ordering pieces."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import pickle

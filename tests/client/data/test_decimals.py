@@ -1,7 +1,5 @@
 """Decimals from the outside: what goes in, what stands beside them, and what comes out."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Iterator
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Schemas from data that is there already."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 import numpy as np

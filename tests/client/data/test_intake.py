@@ -1,7 +1,5 @@
 """Rows of every form become exactly typed columns, or one clear error."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 import numpy as np

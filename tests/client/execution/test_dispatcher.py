@@ -1,7 +1,5 @@
 """When the leases of what a session works on are renewed."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.client.execution import dispatcher as progress

@@ -1,7 +1,5 @@
 """Waiting: deadlines, event loops, changed schemas, failures."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Large inserts are split into operations that contain every row once, in order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Operations submitted together behave like those submitted one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

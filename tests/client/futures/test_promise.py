@@ -1,7 +1,5 @@
 """Locks of a process are free in its children."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Promises, and waiting for them in threads and on event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

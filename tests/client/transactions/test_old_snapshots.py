@@ -3,8 +3,6 @@
 DuckDB applies the same writes, and its own transactions give the expected results.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The chronicle that an administrator keeps, whichever supers answer and whatever they still know."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

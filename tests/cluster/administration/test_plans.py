@@ -1,7 +1,5 @@
 """What administrators may wish for, and what is told of it before it begins."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """How far a change is, as its receivers tell."""
 
-from __future__ import annotations
-
 from crescando.cluster.administration.progress import Progress, TransferReports, progress_of
 from crescando.roles.protocol.migration import CopyProgress, TransferId
 from crescando.routing.control import MessageId

@@ -1,7 +1,5 @@
 """What an administrator asks of storage processes, against processes that answer as real ones do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The administrator's thread: jobs in order, looks between, an end for whoever waits."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -3,8 +3,6 @@
 ``python -m tests.cluster.nodes.careless``, as the launcher has it: a fault to be found.
 """
 
-from __future__ import annotations
-
 import sys
 
 from crescando.cluster.nodes.__main__ import main

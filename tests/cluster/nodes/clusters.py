@@ -1,7 +1,5 @@
 """Clusters of real processes for tests: free ports, certificates, and the proof that nothing is left."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

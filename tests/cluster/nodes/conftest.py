@@ -1,7 +1,5 @@
 """Nodes of tests scan with NumPy's kernels: nobody compiles for a cluster that lives for seconds."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

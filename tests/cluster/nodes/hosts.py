@@ -5,8 +5,6 @@ nowhere else; whatever was made is removed, in whatever way the test ends. What 
 on a host is ended by whoever started it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

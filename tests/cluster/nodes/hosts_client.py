@@ -3,8 +3,6 @@
 ``python -m tests.cluster.nodes.hosts_client URL CERTIFICATES``
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """A node that takes part in nothing: it says that it is ready, and ends when nobody wants it any more."""
 
-from __future__ import annotations
-
 import json
 import sys
 

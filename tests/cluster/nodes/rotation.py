@@ -5,8 +5,6 @@ a client writes and reads; nobody is started again. The run is longer than a
 certificate lives, no operation may fail, and every write must count once (K25).
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import json

@@ -6,8 +6,6 @@ than the window of one client and a little, nobody else may wait for it, and in
 the end the slow one learns by name what has become of its read.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Real processes over mutual TLS: a cluster from a file, clients that find it, deaths, and a clean end."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The cluster file: what it says, and every way in which it says something that cannot be."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

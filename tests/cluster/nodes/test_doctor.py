@@ -1,7 +1,5 @@
 """The doctor: every finding with its grade, and with what mends it."""
 
-from __future__ import annotations
-
 import datetime
 import resource
 import socket

@@ -4,8 +4,6 @@ The hosts are network namespaces, which not every machine lets us make. What run
 on them is what an administrator starts there: ``crescando up --node NAME``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

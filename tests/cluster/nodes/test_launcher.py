@@ -1,7 +1,5 @@
 """The launcher's own end: by Ctrl-C, by force, and when a node cannot begin; nothing is left of it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

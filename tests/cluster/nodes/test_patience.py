@@ -1,7 +1,5 @@
 """How long a status waits for nodes that hang."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -5,8 +5,6 @@ over the connection of before: the question waits in the socket when the process
 goes on. Meanwhile its place was taken, and the rows were changed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

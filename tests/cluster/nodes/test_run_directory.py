@@ -1,7 +1,5 @@
 """The folder of a run: who holds it, who only looks, and what a launcher that was killed has left."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import threading

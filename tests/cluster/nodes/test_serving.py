@@ -1,7 +1,5 @@
 """An embedded store that serves: clients over mutual TLS beside those inside, while processes come and go."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Routers that stand by: a cluster is ready and well with them, before they have a place and after."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One loop of the torture, and that its judge finds what it is there to find."""
 
-from __future__ import annotations
-
 import math
 import socket
 import threading

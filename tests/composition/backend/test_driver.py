@@ -1,7 +1,5 @@
 """Operations without an outcome are settled once, alone or with those they were submitted with."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What users' threads submit is taken in order, a stretch in each turn of the loop."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence

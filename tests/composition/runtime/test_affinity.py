@@ -1,7 +1,5 @@
 """Threads that are woken to work beside others wake up on another core, and may then run anywhere."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """How the interpreter is set up for a program that holds a store."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

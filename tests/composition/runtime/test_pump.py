@@ -1,7 +1,5 @@
 """The pump: inputs gather into turns, outputs are carried out in order, and a failure stops one process."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

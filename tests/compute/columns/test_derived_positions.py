@@ -1,7 +1,5 @@
 """Ring positions that are not kept: whoever asks for them gets what the partition function gives."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Pools of texts against Python's own dict and sort, on both sets of kernels."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Iterator

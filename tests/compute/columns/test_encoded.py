@@ -1,7 +1,5 @@
 """Masks in bits: whatever is written is given back, and nothing beside it changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

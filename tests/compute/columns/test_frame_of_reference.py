@@ -1,7 +1,5 @@
 """Numbers in fewer bytes: whatever comes, in whatever order, is given back as it was."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

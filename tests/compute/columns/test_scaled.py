@@ -1,7 +1,5 @@
 """Numbers of any scale are compared, rounded and turned into floats as exact fractions say."""
 
-from __future__ import annotations
-
 import math
 from decimal import ROUND_HALF_UP, Context, Decimal
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """Codes that count up: whatever comes, in whatever order, is given back as it was, in less than a byte."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

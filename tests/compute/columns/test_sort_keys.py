@@ -1,7 +1,5 @@
 """Order keys and exact comparison of integers with floats."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 

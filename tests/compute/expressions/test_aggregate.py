@@ -1,7 +1,5 @@
 """Partial aggregates: exact, mergeable in any order, equal to one pass over everything."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Arithmetic equals Python's integers and floats, errors included."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

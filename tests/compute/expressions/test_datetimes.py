@@ -1,7 +1,5 @@
 """Calendar arithmetic equals Python's datetime."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Exact arithmetic of decimals, integers and floats, judged by fractions."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from fractions import Fraction

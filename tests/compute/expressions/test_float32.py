@@ -1,7 +1,5 @@
 """FLOAT32: constants of the type are float32s; longer ones are compared as they are, and not stored."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Fused arithmetic is bit for bit what NumPy computes, in the calling thread's own objects."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

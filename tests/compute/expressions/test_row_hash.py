@@ -1,7 +1,5 @@
 """The scalar, vectorised and compiled forms of the row hashes agree, and their results never change."""
 
-from __future__ import annotations
-
 from random import Random
 
 import numpy as np

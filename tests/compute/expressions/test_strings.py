@@ -1,7 +1,5 @@
 """String functions: LIKE, strict parsing, pools."""
 
-from __future__ import annotations
-
 from random import Random
 
 import numpy as np

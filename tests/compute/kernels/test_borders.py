@@ -1,7 +1,5 @@
 """Where the texts of a pool lie: in plain offsets, or sixteen of them in twenty bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

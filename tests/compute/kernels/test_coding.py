@@ -1,7 +1,5 @@
 """Columns of codes on their way in: both sets of kernels against Python, and arrays on fresh pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rows of texts that hardly repeat are found without a look at each row, and are the right ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import Any

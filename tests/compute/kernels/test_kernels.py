@@ -1,7 +1,5 @@
 """Both sets of kernels give bit-identical results, for every physical type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 from typing import Any

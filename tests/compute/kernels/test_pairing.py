@@ -1,7 +1,5 @@
 """Every kernel has a NumPy and a compiled version. The sources are parsed, so numba is not needed."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Columns travel as MessagePack has them, whichever way they are encoded."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

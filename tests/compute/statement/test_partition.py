@@ -1,7 +1,5 @@
 """Partition functions: golden vectors, order, spread."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Ring ranges of predicates: never too narrow, disjoint, ascending, few."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The acceptor: promises never go back, votes only rise (INV-1, INV-2)."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 

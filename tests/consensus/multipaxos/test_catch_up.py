@@ -1,7 +1,5 @@
 """What was missed is fetched, what was forgotten comes as a snapshot, and what is kept is bounded (K03)."""
 
-from __future__ import annotations
-
 from crescando.consensus.multipaxos.follower import FETCH_INSTANCES_MAX
 from crescando.consensus.multipaxos.messages import Accept, Accepted, Decided, Fetch, Snapshot
 from crescando.consensus.multipaxos.timing import PaxosTiming

@@ -1,7 +1,5 @@
 """Who leads: at once, after silence, after a lost session; and who must not disturb (K08)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

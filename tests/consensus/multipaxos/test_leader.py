@@ -1,7 +1,5 @@
 """The proposer of one ballot: what phase 1 found binds it (Lamport 2001, §2.2 and §3)."""
 
-from __future__ import annotations
-
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.multipaxos.leader import Leader

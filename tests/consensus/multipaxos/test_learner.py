@@ -1,7 +1,5 @@
 """The learner: in order, without gaps, kept as long as others may need it (INV-3)."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """One order at all members, whoever leads and however many believe to."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

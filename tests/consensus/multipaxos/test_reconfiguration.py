@@ -1,7 +1,5 @@
 """Members that join, leave, fail and return, while the order goes on (design of R-alpha)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

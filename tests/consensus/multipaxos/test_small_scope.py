@@ -6,8 +6,6 @@ has not come yet.) A value is chosen once a quorum has voted for it in one
 ballot, whether or not anybody knows.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pytest

@@ -4,8 +4,6 @@ What both engines do with the same random batches is judged by the oracle in
 `differential`; here the dictionary engine takes part, whole and split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

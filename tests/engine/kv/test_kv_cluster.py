@@ -1,7 +1,5 @@
 """A whole cluster runs on the dictionary engine, and cannot be told from one that scans."""
 
-from __future__ import annotations
-
 import pytest
 
 import crescando

@@ -1,7 +1,5 @@
 """Reads that nobody waits for any more: ended between two blocks, and no one else notices."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A short run of the churn that `make soak-engine` keeps up for ten minutes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The engine from outside: writes, rejections, refusals, layout, determinism, speed of the hot cases."""
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Groups, first rows and returned rows at their edges, and shapes that ask for them wrongly."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A pass in parts: nothing depends on how many there are, nor on who does them, nor when."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing

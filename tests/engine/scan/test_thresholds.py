@@ -6,8 +6,6 @@ values for all of them, one engine of the layout scans in several threads, and
 the answers are the oracle's.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from random import Random

@@ -1,7 +1,5 @@
 """Rows of a ring range, copied as runs or row by row, are those that a read gives."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.compute.statement.shape import Kind, Shape

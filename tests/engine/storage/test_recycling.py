@@ -1,7 +1,5 @@
 """Copy-on-write that reuses the arrays of closed snapshots."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Key operations equal the reference engine while every array that a descriptor names is being replaced."""
 
-from __future__ import annotations
-
 import random
 import weakref
 from collections import Counter

@@ -1,7 +1,5 @@
 """Single-row access to segments, and their key locators."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """Binding: names, types, literals and parameters."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import random

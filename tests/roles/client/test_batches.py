@@ -1,7 +1,5 @@
 """Operations of one shape that are asked for together: what is sent is what they would send one by one."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

@@ -1,7 +1,5 @@
 """The client role: packing, coverage, verdicts, inquiries and resubmission (K16, K17)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

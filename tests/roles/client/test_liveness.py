@@ -1,7 +1,5 @@
 """Whom a client hears, and what it therefore waits for no more."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.errors import CrescandoError, OperationError, ReadLostError, RefusedError

@@ -1,7 +1,5 @@
 """When a client hopes no more: what routers say, and what they leave unsaid."""
 
-from __future__ import annotations
-
 from crescando.consensus.base import Ballot
 from crescando.errors import NoQuorumError
 from crescando.roles.client.liveness import QuorumWatch

@@ -1,7 +1,5 @@
 """The right to administer: who has it, what takes it, and that nothing changes without it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The wire codec: every message comes back as it was, and anything else is refused as a whole (K27, K28)."""
 
-from __future__ import annotations
-
 import gc
 import random
 import tracemalloc

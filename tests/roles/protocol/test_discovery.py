@@ -1,7 +1,5 @@
 """What a node says of itself: asked over a session, answered once, and no answer is told too."""
 
-from __future__ import annotations
-
 import msgspec
 
 from crescando.roles.protocol.codec import decoder_for, encode

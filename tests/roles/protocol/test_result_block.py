@@ -1,7 +1,5 @@
 """Blocks: rows that many reads share, made a stretch at a time."""
 
-from __future__ import annotations
-
 import random
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Operations that are delivered together, as columns and one by one: nobody can tell."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

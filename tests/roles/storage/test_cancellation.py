@@ -1,7 +1,5 @@
 """Reads that are called off: at the client, on their way, in the queue and in the running cycle."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.engine.base import Results

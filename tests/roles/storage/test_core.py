@@ -1,7 +1,5 @@
 """The storage role: in order, a cycle at a time, and every outcome kept until its client has it."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import math

@@ -1,7 +1,5 @@
 """What a storage process shows outside the order: with a lease, of what it owns, no older than promised."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Maintenance has short cycles of its own, a limited share while clients work, and always finishes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Outcomes that come with a range that moved, beside those of a process's own."""
 
-from __future__ import annotations
-
 import random
 
 import numpy as np

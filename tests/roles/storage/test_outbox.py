@@ -1,7 +1,5 @@
 """Long answers go as fast as they are taken, short ones at once, and neither is lost or doubled."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

@@ -1,7 +1,5 @@
 """Snapshot reads at a storage process: in their place among what is delivered, or refused."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 import pytest

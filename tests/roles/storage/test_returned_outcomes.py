@@ -1,7 +1,5 @@
 """What writes did is kept in pieces, and the rows they returned with it while there is room."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """How much a storage process holds: told behind what it executes, a bounded amount at a time."""
 
-from __future__ import annotations
-
 from crescando.roles.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.stage import sent

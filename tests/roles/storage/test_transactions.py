@@ -1,7 +1,5 @@
 """The storage role and transactions: one message, one cycle, one outcome."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -6,8 +6,6 @@ receivers are ready after a while, unless somebody dies. What the judge knows it
 has seen ordered: it shares no rule with what is tried, beside the configuration.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A super that evens out the ring: when it weighs, and what it makes of the answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.errors import SpecError

@@ -1,7 +1,5 @@
 """The super role: votes after silence or refusals, takes votes back, and never acts alone."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """Supers that have the ring healed: what each of them submits, and when."""
 
-from __future__ import annotations
-
 from crescando.roles.protocol.messages import Pong
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import NotStable, StableEvent

@@ -1,7 +1,5 @@
 """What a super remembers, and how it answers those who ask."""
 
-from __future__ import annotations
-
 from crescando.roles.protocol.messages import Watch, WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, REPLY_EVENTS_MAX, WATCHERS_MAX, EventHistory
 from crescando.routing.events import Event, Failed, Joined

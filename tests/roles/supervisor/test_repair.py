@@ -1,7 +1,5 @@
 """Healing: who acts when, and walks of random failures that end with a whole ring."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """What the tests of E-Cast put together: messages, an order that they decide, and cores back to back."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The application role (RB13 Alg. 1): numbers, fencing, duplicates, gaps and sending again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a follower does not route: nothing of it is missing when that follower leads."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

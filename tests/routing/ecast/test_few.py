@@ -1,7 +1,5 @@
 """Few messages take shorter ways than many: with the same outcome, whatever they are."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a router keeps of processes that are no members: nothing for ever, and each gets a last answer."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.routing.base import ExpelledEvent

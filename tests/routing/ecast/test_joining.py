@@ -1,7 +1,5 @@
 """A process that joins is told the configuration after its join, by whoever leads (RB13 §6.1)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Who owes confirmations for too long, and what is nobody's fault."""
 
-from __future__ import annotations
-
 from crescando.routing.ecast.laggards import LagMonitor
 from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import MSeq

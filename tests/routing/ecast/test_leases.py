@@ -1,7 +1,5 @@
 """Leases of storage processes: who is answered, when, and with which position (RB13 §6.7)."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

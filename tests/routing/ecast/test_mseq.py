@@ -1,7 +1,5 @@
 """The m-seq: what every router computes from the learned batches alone (INV-5, INV-6)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """What an application process may have on its way: its credit, and what waits for it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

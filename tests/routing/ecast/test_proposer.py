@@ -1,7 +1,5 @@
 """Whose turn it is at a leader: fairness, the reserve, and destinations that are slow for themselves."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from typing import Any

@@ -1,7 +1,5 @@
 """Snapshot reads through the lead router: positions, holding back, avoiding, refusing (RB13 §6.7)."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

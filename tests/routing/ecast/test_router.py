@@ -1,7 +1,5 @@
 """The router role (RB13 Alg. 2): sessions, credit, windows, fairness and leadership."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

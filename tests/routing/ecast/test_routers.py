@@ -1,7 +1,5 @@
 """Routers that come and go, as application processes and the other routers see it."""
 
-from __future__ import annotations
-
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership

@@ -1,7 +1,5 @@
 """A router's snapshot: whoever takes it over behaves as the original does from there on."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The send window: who is awaited, what is stable, and what is lost (RB13 Alg. 2; EC11 §4.6)."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.routing.base import Config

@@ -1,7 +1,5 @@
 """Two routers that both believe to lead: nothing is lost, doubled or out of order."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Every decision of Rubberband against the brute-force twin, scalar and vectorised."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Evening out a ring by load: every move is worth it, and there is an end to them."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left, bisect_right
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Changes of the keyspace, step by step: what begins at p, what ends at q, and what drops it between."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

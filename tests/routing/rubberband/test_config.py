@@ -1,7 +1,5 @@
 """Membership, votes, refusals and encoding of the Rubberband configuration."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import random

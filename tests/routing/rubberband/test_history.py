@@ -1,7 +1,5 @@
 """What happened, told from the order: enough to know what there is."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

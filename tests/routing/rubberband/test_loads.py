@@ -1,7 +1,5 @@
 """Which loads are open, who may end them, and what is a repeat: rule by rule."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

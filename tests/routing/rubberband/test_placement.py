@@ -1,7 +1,5 @@
 """Weights of ranges, and positions, against a count of single rows."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import pairwise

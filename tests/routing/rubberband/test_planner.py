@@ -1,7 +1,5 @@
 """Plans against a search by brute force that knows rings only as owners of single positions."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import chain, combinations, product

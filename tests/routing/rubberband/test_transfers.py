@@ -1,7 +1,5 @@
 """What each process sends, receives and must keep, as follows from the configuration."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulated clients' operations hold transactions, and the model carries out every step of one."""
 
-from __future__ import annotations
-
 import random
 
 from crescando.testing.checks.workload import SCHEMA, ModelStep, TableModel, Workload

@@ -3,8 +3,6 @@
 All of them are `Broadcast` but for the bug, so that whatever is found is the bug.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

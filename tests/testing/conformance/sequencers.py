@@ -4,8 +4,6 @@
 sessions and no crash of that member. With one member it is the "local" order.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The laws of an atomic broadcast: Multi-Paxos and two tiny orders keep them, broken ones do not."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

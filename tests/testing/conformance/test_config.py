@@ -1,7 +1,5 @@
 """`check_config` finds bugs in Configs by their rule, and lets sound ones pass."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """The laws of a multicast: E-Cast keeps them, broken ends do not."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

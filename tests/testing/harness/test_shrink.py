@@ -1,7 +1,5 @@
 """Cutting a failing schedule down: exactly the faults it takes, always the same, never one that passes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Explores the small scopes further than the tests do, and scopes that are too large for them."""
 
-from __future__ import annotations
-
 import sys
 import time
 

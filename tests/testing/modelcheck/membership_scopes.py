@@ -4,8 +4,6 @@ Each script drives the cores to where the change is proposed and on its way; fro
 there every interleaving is explored to its end.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

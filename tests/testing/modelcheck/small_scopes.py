@@ -1,7 +1,5 @@
 """Small scopes of the order, and faults that an exploration of them must find."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

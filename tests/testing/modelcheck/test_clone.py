@@ -1,7 +1,5 @@
 """Copies of cores share only what cannot change, and equal identities mean equal states."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Small scopes of the order, every interleaving: nothing goes wrong, and what is planted is found."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A membership change from its proposal to its end, every interleaving, and what becomes of it afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The ordering path alone under seeds: order, delivery, verdicts and memory, under every kind of fault."""
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Faults planted in the ordering path: each is found by the simulated order within 200 seeds."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

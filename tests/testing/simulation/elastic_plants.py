@@ -1,7 +1,5 @@
 """Faults planted in what moves ranges, for simulated clusters that change to find."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import repeat

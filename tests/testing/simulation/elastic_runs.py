@@ -1,7 +1,5 @@
 """Running seeds of elastic clusters for the tests of this folder."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.testing.harness.factories import Factories

@@ -1,7 +1,5 @@
 """A judge that shares nothing with the routers: the brute-force twin, with tables by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

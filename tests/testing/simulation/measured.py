@@ -7,8 +7,6 @@ half of it. What has no bound here must not be measured here, and the other way
 round: a name without a bound is an error.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass

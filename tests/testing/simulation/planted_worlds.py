@@ -3,8 +3,6 @@
 At the top of a module, so that the worker processes of a soak find them by name.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Faults planted in the protocols, for the simulated order to find."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

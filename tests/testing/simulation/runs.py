@@ -1,7 +1,5 @@
 """Running seeds for the tests of this folder."""
 
-from __future__ import annotations
-
 from crescando.engine.scan.engine import ScanEngine
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS

@@ -6,8 +6,6 @@ process, and compared with what its limits state (`measured`). Planted leaks sho
 that the measures find them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace

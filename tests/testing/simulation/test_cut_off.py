@@ -1,7 +1,5 @@
 """A router that is cut off while all that it knows are replaced: it is told, stops and comes back."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.consensus.multipaxos.timing import PaxosTiming

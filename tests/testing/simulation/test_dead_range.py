@@ -1,7 +1,5 @@
 """What was ordered for a range before its only owner fell silent ends, and so does all behind it."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.errors import OperationError, ReadLostError, RefusedError

@@ -3,8 +3,6 @@
 `CRESCANDO_ELASTIC_SEEDS` overrides the number of seeds, which is 3, or 20 at full scale.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Whole clusters in which storage processes die, and standbys that join take their places, under one seed."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Faults planted in what moves ranges: each is found within 200 seeds, so the checkers can fail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """How long nothing is acknowledged when the lead router dies or hangs: virtual time, default settings."""
 
-from __future__ import annotations
-
 import random
 from statistics import median
 

@@ -1,7 +1,5 @@
 """A ring that is contracted by force below the copies that are promised, and expanded again, under load."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

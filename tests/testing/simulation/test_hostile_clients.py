@@ -5,8 +5,6 @@ changed, or as messages of others' that its role may send. The transport refuses
 what is none; what gets through must do no harm to a core.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Changing a few bits hardly ever makes a number that does not fit where it goes, 
 those that do not. What is said so is refused as a whole, or taken and answered; no process stops.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Storage and super processes that join while leaders change, sessions break and others are voted out."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 `CRESCANDO_LOADING_SEEDS` overrides the number of seeds, which is 2, or 10 at full scale.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Callable

@@ -5,8 +5,6 @@ durable and nobody has told its count. Then the count's keepers go, one way or
 another.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

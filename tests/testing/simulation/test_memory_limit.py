@@ -1,7 +1,5 @@
 """One of three replicas reaches its limit under load: all refuse alike, across a router failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.engine.scan.match.matcher import BLOCK_ROWS

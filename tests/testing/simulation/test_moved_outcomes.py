@@ -4,8 +4,6 @@ What storage processes say to the client is cut off while the range moves, so th
 what its writes did: those before the change began, those while it lasted, and those after.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.roles.limits import StorageLimits

@@ -7,8 +7,6 @@ or the supers, at any moment of that. Every answer is compared with the model at
 it names, part by part, and that with what had been told a lease before.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

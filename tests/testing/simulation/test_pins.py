@@ -1,7 +1,5 @@
 """Clusters in which tables are pinned while ranges move and processes die: each part is at its place."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Faults planted in the protocols: each is found within 200 seeds, so the checkers can fail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

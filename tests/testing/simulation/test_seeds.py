@@ -1,7 +1,5 @@
 """Whole clusters under seeds: nothing is lost, doubled, reordered, torn or waits for ever."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

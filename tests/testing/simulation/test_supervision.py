@@ -1,7 +1,5 @@
 """Supers that see different things: what one of them believes has no effect."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A new leader that has much to make up for: routing takes time, and nobody elects again meanwhile."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

@@ -6,8 +6,6 @@ must equal the model after all acknowledged and all committed writes, plus a pre
 was in progress.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

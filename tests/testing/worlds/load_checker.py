@@ -4,8 +4,6 @@ It translates each load's commit into one step of the workload's model, which pu
 winning attempts at one position. Every checker that uses the model therefore covers loads too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

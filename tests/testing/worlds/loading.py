@@ -6,8 +6,6 @@ driver may crash or abandon the load, and another then begins the same job and e
 checks the run from the log and the clients' outcomes alone.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@ Invariants:
 - Each process reports the ranges that it owned at the pin's position.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from functools import partial

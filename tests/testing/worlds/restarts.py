@@ -5,8 +5,6 @@ on as many as the ring promised, or on all that are present. The missing host ma
 restart. A restart may be refused only if that host had the last replica of a key range.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ must name a damaged directory and change nothing. If the other hosts own every r
 the remedy that it offers must work.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace

@@ -5,8 +5,6 @@ times, after results, and inside disk operations. Meanwhile the cluster expands 
 storage processes count as remote, so their crashes do not close the replica for good.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """``crescando certs``: what it writes is of use to a process, and to nobody else."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import stat

@@ -1,7 +1,5 @@
 """The command line: arguments in, one JSON object or a table out, and an honest exit status."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -4,8 +4,6 @@ It executes at once, one operation at a time, so that everything the demo finds
 wrong is a fault that a test has planted. `Faults` names them.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The checker's own rules, one small case each."""
 
-from __future__ import annotations
-
 import pytest
 
 from crescando.tools.demo.checker import (

@@ -1,7 +1,5 @@
 """The demo finds nothing wrong with a right store, and every planted fault in a wrong one."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """The flights are read as they are, from the installed distribution's own file."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

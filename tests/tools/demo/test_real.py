@@ -1,7 +1,5 @@
 """The demo with a real store: it passes, and it fails as soon as one replica forgets one write."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

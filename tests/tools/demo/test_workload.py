@@ -1,7 +1,5 @@
 """The stream of operations: seeded, mixed as stated, and answered by SQLite as arithmetic says."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

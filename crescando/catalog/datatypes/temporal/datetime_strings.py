@@ -1,7 +1,5 @@
 """Parses dates, times and timestamps as PostgreSQL does, and formats instants."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import NamedTuple

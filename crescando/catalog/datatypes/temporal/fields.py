@@ -1,7 +1,5 @@
 """Extraction and truncation by the name of a unit. Timestamps are local times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.catalog.datatypes.registry import POSTGRES, DataError

@@ -1,7 +1,5 @@
 """Parses a timestamp by a pattern, as leniently as PostgreSQL's ``to_timestamp``."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Parses and formats intervals."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Splits the patterns of ``to_char``, ``to_date`` and ``to_timestamp``."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import NamedTuple

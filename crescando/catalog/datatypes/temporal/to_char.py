@@ -1,7 +1,5 @@
 """Formats timestamps and intervals by a pattern."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.catalog.datatypes.formats import PLAIN, Formats

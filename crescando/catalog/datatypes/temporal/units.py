@@ -1,7 +1,5 @@
 """The units of time, and conversions between day numbers and the Gregorian calendar."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes.registry import DataError
 from crescando.common.dates import dt
 

@@ -11,8 +11,6 @@ fields ``name;periods;changes;specification``:
 Definitions are stored in the log and the catalog, so their meaning is permanent.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A transaction would lock and evaluate each row in the client. A write of many ro
 that its cost depends on the locks of others, and not on its own size; see `locks.implicit`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

@@ -3,8 +3,6 @@
 The analysis is conservative and cached per shape. Only expressions without columns are evaluated per request.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

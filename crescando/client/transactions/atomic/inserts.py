@@ -1,7 +1,5 @@
 """The guards of an insert: its unique values must not exist, and the values that it references must."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ reads the rows first, and changes nothing if they exceed a limit. By default, a 
 size, which leaves room for the rows that other writes add after the measurement.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import Counter

@@ -7,8 +7,6 @@ An update carries the CHECK constraints that it affects in an assignment, which 
 one. Storage returns the values of the rejected row, from which the client names the constraint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

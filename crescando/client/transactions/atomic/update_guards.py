@@ -4,8 +4,6 @@ The rules are those of `engine.scan.write`. A row error is a value that most ope
 ``ERROR OR NULL`` is NULL, so a predicate can select the rows on which an expression fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

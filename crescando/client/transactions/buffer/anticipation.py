@@ -18,8 +18,6 @@ Invariants:
   by a unique value is read first, and that read is repeated if a holder of its lock can have written since.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

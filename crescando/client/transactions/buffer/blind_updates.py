@@ -9,8 +9,6 @@ Any later statement other than a blind update or an insert ends this, since a re
 as a lock.
 """
 
-from __future__ import annotations
-
 from crescando.client.futures.waiting import Steps
 from crescando.client.transactions.atomic.guarded import Guard
 from crescando.client.transactions.atomic.infallible import is_total

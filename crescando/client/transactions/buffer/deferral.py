@@ -1,7 +1,5 @@
 """Which constraints a transaction verifies at its commit, and the values that wait for that."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

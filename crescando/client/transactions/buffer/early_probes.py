@@ -4,8 +4,6 @@ This serves transactions without row locks; the others must lock first, see `ant
 recorded for the commit only if the statement's verification then asks for the same values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Protocol

@@ -4,8 +4,6 @@ The verification reads the stored rows that could collide with a changed value o
 reads are recorded like any other, so the commit aborts if another transaction has invalidated them.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ No predicate in storage can select one of them. The transaction therefore number
 `Request.numbered` on each, and replaces them all. Equal rows are interchangeable, so any numbering is valid.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable
 

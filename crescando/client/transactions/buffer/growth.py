@@ -5,8 +5,6 @@ that it computes. A transaction evaluates its updates itself, and counts their s
 updates are measured by their `client.execution.preparation`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -5,8 +5,6 @@ A write locks the rows that it finds and is then restricted to their hashes. The
 many stored rows have each of these hashes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

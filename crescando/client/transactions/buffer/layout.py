@@ -4,8 +4,6 @@ The caller is `Overlay`, which buffers the transaction's writes in the client. R
 values, as the engine stores them: for example, a date is a number of days.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property

@@ -6,8 +6,6 @@ compute their digest. A table's primary key is appended to the outputs to rule o
 more row is read to detect them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

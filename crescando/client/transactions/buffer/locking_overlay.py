@@ -4,8 +4,6 @@ A write locks the rows that it finds, reads them again and is evaluated on those
 these rows and the values that constraints have looked up, so a row that matches later causes no conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, NamedTuple, cast

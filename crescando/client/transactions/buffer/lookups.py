@@ -1,7 +1,5 @@
 """Reads of rows by the values of a key, in a form that a round can combine and a commit can validate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain
 from typing import Any

@@ -6,8 +6,6 @@ the commit, the write has the same effect there and rejects no row. A later read
 those that the transaction wrote and, in a table without a key, also those that its writes fetched.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

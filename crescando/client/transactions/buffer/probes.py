@@ -4,8 +4,6 @@ A probe reads only those columns and the primary key. Updates of other columns, 
 referenced account, therefore cause no conflict.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

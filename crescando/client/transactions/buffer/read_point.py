@@ -8,8 +8,6 @@ While the earlier reads are few, they are repeated with each statement. That cos
 causes a new snapshot. If the reads do not hold together, the commit validates them as usual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from crescando.client.execution.dispatcher import Dispatcher

@@ -7,8 +7,6 @@ with LIMIT, it covers only the rows up to the last one; see `limits`.
 A commit must not depend on a function plug-in, so the check of a read that calls one hashes its inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ The search reads one hash per row, so a table without equal rows needs no transa
 write gets a `Request.numbered`, which only a transaction can execute; see `equal_rows`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

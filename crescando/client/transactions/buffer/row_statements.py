@@ -7,8 +7,6 @@ Only statements that succeed run here. Any other is *declined* before it changes
 its locks and executes it on the `Overlay`, which alone reports errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, NamedTuple

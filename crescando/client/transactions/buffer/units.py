@@ -4,8 +4,6 @@ Each must trigger them as if it ran alone, in order. Consecutive ones form a *un
 result, because the actions of a unit share their scans.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 

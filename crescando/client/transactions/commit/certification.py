@@ -5,8 +5,6 @@ the sum of their digests and the writes, and the storage processes decide. A rea
 normally validated by the client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain

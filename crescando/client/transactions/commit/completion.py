@@ -1,7 +1,5 @@
 """Choose how a transaction commits: with its DDL, in a round, on its own, or by validation alone."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from crescando.client.futures.waiting import Steps

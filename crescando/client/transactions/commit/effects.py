@@ -1,7 +1,5 @@
 """The part that one transaction contributes to the shared commit of a round."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

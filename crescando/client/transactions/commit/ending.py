@@ -6,8 +6,6 @@ Invariants:
 - A commit that has lent a row is never withdrawn, since the borrower would fail with it.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied

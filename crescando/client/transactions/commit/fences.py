@@ -1,7 +1,5 @@
 """Build the fence that protects what a large write depends on, and the guards with which others pass it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from crescando.client.data.column_rows import ColumnRows

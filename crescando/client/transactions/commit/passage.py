@@ -13,8 +13,6 @@ For example, transaction T has forked a table and updated row 1, and another ses
 When T commits, the fork replaces the table, and so keeps the other session's update of row 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import chain, count
 from typing import NamedTuple

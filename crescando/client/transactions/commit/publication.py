@@ -4,8 +4,6 @@ Routers apply a catalog change before storage processes could certify it, so the
 The draft therefore locks the remaining tables of the transaction first, and the reads are validated then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ A caller only adds to the next round. The main thread never sends one, since an 
 sent.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

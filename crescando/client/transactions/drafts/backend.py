@@ -1,7 +1,5 @@
 """The backend and the dispatcher through which DDL and bulk loads reach a draft instead of the catalog."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol, cast

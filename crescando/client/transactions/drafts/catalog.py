@@ -4,8 +4,6 @@ Invariant: a private definition has the id and version of its stored table, whic
 Requests that are bound to it therefore run in the store as they are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, count

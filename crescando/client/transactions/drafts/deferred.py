@@ -5,8 +5,6 @@ commit. Its draft reserves table ids, and later creates all those tables with on
 uses one earlier, the backend sends that message first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

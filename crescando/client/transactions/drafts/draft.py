@@ -8,8 +8,6 @@ Invariants:
 - The transaction keeps its snapshot until it locks or changes a table that other sessions can write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count

@@ -6,8 +6,6 @@ the fork, and narrow the fence. They have the same order in the log as if each h
 one. They change only what the draft holds, so after any failure it suffices to abort the transaction.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Carry a transaction's buffered writes and recorded reads across its own DDL."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable
 from dataclasses import replace as with_fields
 

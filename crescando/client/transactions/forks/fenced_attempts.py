@@ -4,8 +4,6 @@ The attempt may itself wait for one of those writers, possibly in the applicatio
 can be detected. It is therefore aborted after a time limit, which grows from one fenced attempt to the next.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What forks need of their transaction."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from crescando.client.execution.backend import Backend

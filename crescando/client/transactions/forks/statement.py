@@ -1,7 +1,5 @@
 """Surround one large statement of a transaction, so that merges and loads run on its forks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Protocol

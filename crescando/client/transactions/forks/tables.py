@@ -10,8 +10,6 @@ Invariants:
   narrows again, or else `has_written` waits for them, so it is exact for every version of the table.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Execute a transaction's large requests on its forks. The functions block."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, nullcontext
 

@@ -4,8 +4,6 @@ A lock is taken first in the lock queues, which order the waiters and find deadl
 so it is then also taken in the catalog. That can still have a lock of a client of the previous release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

@@ -5,8 +5,6 @@ its predicate, and a staged update claims the 64-bit hashes of its primary keys.
 transactions are tested against the claims; see `implicit`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

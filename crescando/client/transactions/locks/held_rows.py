@@ -4,8 +4,6 @@ Storage evaluates the predicates, and returns hashes instead of rows. A row is l
 its values, as when an update has changed a unique key and the requester wants only FOR KEY SHARE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property

@@ -11,8 +11,6 @@ For example, T updates 50,000 rows while U holds row 7:
    those that it has written without changing them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace

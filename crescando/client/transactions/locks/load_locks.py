@@ -4,8 +4,6 @@ A load hashes its keys while it stages the rows, and claims them just before its
 During the commit it also holds the gates of its tables, so that it aborts no transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Lock the rows of a query that has a clause such as FOR UPDATE."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from operator import itemgetter

@@ -5,8 +5,6 @@ are sent, and other clients report none, so a move is only a hint: a statement t
 expects one searches the table again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A fence cannot hold a long list of keys, or a condition that can fail. The trans
 itself, and other writers ask whether their keys pass it; see `client.locks.fence_holders`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.client.integrity.key_changes import HashBag

@@ -4,8 +4,6 @@ The locks of DDL and of LOCK have a `Locker` of their own, because they must out
 Those of writes and of locking queries end with the row locks. Other queries take none, and never wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Run the referential actions of a merge, level by level, on the rows of the referencing tables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 

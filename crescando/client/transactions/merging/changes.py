@@ -1,7 +1,5 @@
 """Complete, check and stage the changes that a statement makes to the rows of one table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 

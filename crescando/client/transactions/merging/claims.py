@@ -1,7 +1,5 @@
 """Derive the row locks of a merge from the hashes of its staged changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Protocol
 

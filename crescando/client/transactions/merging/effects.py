@@ -1,7 +1,5 @@
 """Derive from a statement the tables that it can change, the keys to verify, and the columns to fence."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

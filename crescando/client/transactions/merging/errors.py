@@ -1,7 +1,5 @@
 """How a staged change declines. Small writes import this module alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

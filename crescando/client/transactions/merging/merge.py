@@ -8,8 +8,6 @@ Only the staged rows show which locks the statement needs. If another transactio
 lifts its fences, waits while it keeps its claims, and stages the rows again as they are then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from copy import deepcopy

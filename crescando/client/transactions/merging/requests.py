@@ -4,8 +4,6 @@ Such a write changes keys or constrained columns, removes referenced rows, or re
 hold. The client reads the matching rows in pages, and computes their new values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The hidden tables in which a statement stages rows. They end with the statement, or with its client."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Name new nodes and write them into a cluster file, keeping its comments and layout."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Collection, Iterable
 from itertools import count

@@ -4,8 +4,6 @@ A result is a *fault* if the cluster cannot run correctly with it, and a *warnin
 that cannot be made is reported too. Files and ports of other hosts must be checked on those hosts.
 """
 
-from __future__ import annotations
-
 import errno
 import importlib.util
 import os

@@ -7,8 +7,6 @@ Invariants:
 - Nothing else in a folder is changed or deleted, because it may hold a data directory.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Validate and classify host names and IP addresses. Only `resolves_to_loopback` consults the resolver."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Collection

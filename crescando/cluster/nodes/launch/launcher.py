@@ -11,8 +11,6 @@ Invariants:
 - Once the cluster is ready, a failure to write to the disk or the terminal does not stop it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import selectors

@@ -1,7 +1,5 @@
 """Bound and read the log files that the launcher keeps for its nodes."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ They are denied by serial number, because the host's successor has the same name
 the complete one, and every folder that is written later receives it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

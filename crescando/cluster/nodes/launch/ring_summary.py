@@ -4,8 +4,6 @@ Moves change both, so the cluster file describes only a cluster that has never s
 the running cluster, or else from the newest data directory on this host.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Storage nodes go first, then supervisors and routers, the leader last. After eac
 become healthy again, or the run stops. `tools.cli.restart` supplies the means of restarting a node.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

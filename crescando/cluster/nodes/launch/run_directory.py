@@ -7,8 +7,6 @@ Invariants:
 - Other commands test the lock in shared mode, so that they do not mistake each other for a launcher.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -3,8 +3,6 @@
 Neither keeps any state, so each can be repeated after an interruption.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crescando.cluster.nodes.clusterfile import NodeEntry

@@ -4,8 +4,6 @@
 despite the `warnings`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from crescando.cluster.administration.verification import verification_of

@@ -4,8 +4,6 @@
 store is not ready. Requests run in their own threads, so a stalled event loop yields a 503, not a hang.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import Callable, Sequence
 from http import HTTPStatus

@@ -3,8 +3,6 @@
 Every node is queried directly, so that problems are visible even when the routers have no majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The read-only HTTP server of the monitoring endpoints and the dashboard."""
 
-from __future__ import annotations
-
 import socket
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Build the `NodeStatus` of an event loop's processes, for discovery replies and metrics; call it there."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

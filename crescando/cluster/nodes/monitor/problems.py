@@ -6,8 +6,6 @@ data is reported lost only if every replica is known to have ended, the routers 
 cluster is not durable. Otherwise, data without a running replica is reported unavailable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal

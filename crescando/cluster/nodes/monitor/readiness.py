@@ -7,8 +7,6 @@ replacement or a range has one replica. The result backs ``/readyz`` and rolling
 only the node's own state and take no locks, so any thread may call them.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from crescando.cluster.administration.status import healing_obstacle

@@ -1,7 +1,5 @@
 """List the statements that a cluster is preparing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.roles.protocol.branches import PreparationProgress

@@ -1,7 +1,5 @@
 """The versions of a cluster's nodes and clients, and the state of its upgrade."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What a node measures on its own host, for the supervisors, ``crescando status`` and the metrics."""
 
-from __future__ import annotations
-
 from time import process_time
 
 from crescando.composition.durability.directory import DataDirectory

@@ -8,8 +8,6 @@ A required node is *spared* if it stays away or cannot write, and the other disk
 acknowledged write. It keeps its ring position as a failed member, and returns like any restarted node.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from functools import cached_property

@@ -5,8 +5,6 @@ storage nodes hold in memory. Every node of the old cluster is stopped before an
 so the two never serve at the same time. `participant` performs the steps on each node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The input of `verdict.decide`: what the nodes that respond, and their disks, report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -10,8 +10,6 @@ If a node restarts in between, its random token changes and all start over. A *g
 written since one start of the cluster; see `composition.durability.directory`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 A node that joins later receives this from a running one, so its own cluster file has no influence on it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import warnings
 from collections.abc import Collection, Iterable

@@ -9,8 +9,6 @@ It passes through the phases of a recovery from disk, each in one step:
 A request for `WAITING` only reports the last step. Any can be repeated, so an interruption loses nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The exchange of `Startup` states, by which starting nodes find each other and the running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -12,8 +12,6 @@ have been lost or rolled back too. Any of these arguments proves that some rows 
 4. All routers testify that a holder remained a member until the last write.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Literal, NamedTuple
 

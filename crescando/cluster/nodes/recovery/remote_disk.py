@@ -1,7 +1,5 @@
 """Read another storage node's data directory over TLS while the cluster recovers."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

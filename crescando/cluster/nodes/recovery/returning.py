@@ -7,8 +7,6 @@ Its former files are read as a cache for its refill. They stay until that is com
 - The other replicas have contradicted them, or they may hold the only copy of a write. They are set aside.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crescando.cluster.nodes.recovery.genesis import Genesis, ProcessStart

@@ -4,8 +4,6 @@ To join, a node has the leader grant it an incarnation in the roster. `verdict` 
 may recover, and `from_disk` does it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

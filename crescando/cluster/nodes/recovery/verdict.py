@@ -10,8 +10,6 @@ Invariants:
 - Equal evidence gives an equal verdict, so the nodes agree without a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto

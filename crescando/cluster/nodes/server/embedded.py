@@ -4,8 +4,6 @@ One certificate names all the processes and is reissued when one is added. A sin
 requests for them, so clients connect as they would to any cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from pathlib import Path

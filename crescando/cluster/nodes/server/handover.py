@@ -9,8 +9,6 @@ A standby replaces the process if possible; otherwise the ring contracts. If no 
 grace period, the node stops anyway and reports the loss (`lifecycle.EXIT_DATA_LOST`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

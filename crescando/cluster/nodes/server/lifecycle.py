@@ -4,8 +4,6 @@
 over* is to move rows that have no other replica before stopping; see `handover`.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -8,8 +8,6 @@ Invariants:
   process that is still starting is not declared failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

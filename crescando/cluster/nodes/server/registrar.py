@@ -1,7 +1,5 @@
 """A router's part in the roster: it stores what it learns and, as the leader, proposes changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The ``sd_notify`` protocol of systemd: one datagram to the socket in ``NOTIFY_SOCKET``."""
 
-from __future__ import annotations
-
 import os
 import socket
 

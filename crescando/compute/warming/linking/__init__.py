@@ -6,8 +6,6 @@ modules as generated source, and a manifest. Importing this package imports numb
 Reading order: this file, exports, objects, runtime.c.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sysconfig

@@ -4,7 +4,6 @@ That is its kernels, and its plain public functions, which prepare the arguments
 module imports numba, so these functions are copied to a new source, with the statements that they need.
 """
 
-from __future__ import annotations
 import __future__
 
 import ast

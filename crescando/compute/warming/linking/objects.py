@@ -5,8 +5,6 @@ is therefore emitted again from its optimized LLVM code, as a position-independe
 wrapper and its environment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

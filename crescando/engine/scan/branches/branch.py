@@ -11,8 +11,6 @@ Invariants:
 - New strings enter the table's dictionaries at once. Those keep their codes while a branch is open.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from functools import partial

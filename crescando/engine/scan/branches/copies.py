@@ -3,8 +3,6 @@
 The copy shares the arrays, dictionaries and key indexes of all other columns with its source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Segments with the same `Segment.numbering` are compared in the columns that they
 that remain are matched by their keys or, without a key, by their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

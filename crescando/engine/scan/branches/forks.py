@@ -4,8 +4,6 @@ The two tables then share their arrays until either writes them. A transaction f
 commits it by the same statement in the other direction.
 """
 
-from __future__ import annotations
-
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.engine.scan.branches.matching import localised
 from crescando.engine.scan.write.writer import fit_to_column

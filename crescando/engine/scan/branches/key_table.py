@@ -1,7 +1,5 @@
 """A hash table of keys that is built in steps, and is probed with many keys at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The row counts of a load step in the scan engine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ The outcome equals applying the rows one at a time in partition, chunk and row o
 *chosen* row (the first or the last) determines the stored values, and the others are only counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 

@@ -4,8 +4,6 @@ Ordering strings or matching a pattern usually processes a whole dictionary. The
 their own instead.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 New rows are built in segments of their own, which the commit attaches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The open branches of one engine. A logged write finds its branch by its shape and parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any
 

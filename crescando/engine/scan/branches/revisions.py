@@ -1,7 +1,5 @@
 """A *revision* holds the new values that a branch has prepared for one segment."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.dtypes import PHYSICAL

@@ -1,7 +1,5 @@
 """A sample of a table's live rows. With evenly spaced ones, ``id % 2 = 1`` could match none of them."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64

@@ -3,8 +3,6 @@
 Their effect on a stored row depends only on that row's key, so they are prepared like any large write.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Collection, Iterator
 from typing import cast

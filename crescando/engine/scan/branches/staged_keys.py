@@ -1,7 +1,5 @@
 """Staged rows, numbered consecutively and indexed by the key of the table into which they are merged."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 

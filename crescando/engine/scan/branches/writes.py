@@ -1,7 +1,5 @@
 """The branch of an update or delete, which evaluates the statement on each row."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, Mask

@@ -1,7 +1,5 @@
 """Add received rows to a table. Numbers stay in their encoding, and codes are translated with one gather."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.compute.columns.buffers import MalformedRowsError

@@ -1,7 +1,5 @@
 """The snapshot of a pinned table, which can release the columns that no stream reads."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 import numpy as np

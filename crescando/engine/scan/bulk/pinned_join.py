@@ -7,8 +7,6 @@ For each page, the caller announces it with `seek`, calls `look` until the progr
 takes them with `give`. Other work runs between the calls of `look`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

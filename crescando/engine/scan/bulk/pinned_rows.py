@@ -1,7 +1,5 @@
 """Keep the row numbers that a pinned read has matched, and choose those of each page."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Sample the keys and ring positions of a table, one segment at a time; see `engine.position_samples`."""
 
-from __future__ import annotations
-
 from itertools import count, islice
 
 import numpy as np

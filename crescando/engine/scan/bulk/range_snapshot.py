@@ -10,8 +10,6 @@ Boundaries are chosen by row count and average row size. If string lengths are h
 chunks are then halved, down to a single row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from itertools import pairwise
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Pin the staged rows of a bulk load, without copying them; see `engine.staged_pins`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.compute.expressions.fused import Evaluator

@@ -12,8 +12,6 @@ whole write batch, so all parameters are validated before any operation is execu
 Benchmark for the thresholds: ``bench-application``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from crescando.compute import kernels

@@ -1,7 +1,5 @@
 """Derive from a predicate the keys of its rows: the primary key, or the values of other columns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import compress, product
 from math import prod

@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-oltp`` and ``bench-application``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import chain, compress
 from operator import attrgetter

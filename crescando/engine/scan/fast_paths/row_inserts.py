@@ -3,8 +3,6 @@
 Benchmark for the threshold: ``bench-follow``.
 """
 
-from __future__ import annotations
-
 from itertools import chain, repeat
 from typing import Any
 

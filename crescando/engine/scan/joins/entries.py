@@ -3,8 +3,6 @@
 One thread may add entries while others look up keys; see `kept`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

@@ -6,8 +6,6 @@ extend one array at the same time.
 Benchmark for the threshold: ``bench-tenants``.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 from weakref import ref
 

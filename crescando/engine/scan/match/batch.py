@@ -8,8 +8,6 @@ operation (`query_sets`).
 Benchmark for the thresholds: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np

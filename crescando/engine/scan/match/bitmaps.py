@@ -4,8 +4,6 @@ The comparison table and the query sets produce bitmaps. Aggregates and limits c
 avoids listing every matching row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

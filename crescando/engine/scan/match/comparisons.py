@@ -8,8 +8,6 @@ NumPy calls do not grow with the shapes.
 Benchmarks for the thresholds: ``bench-application`` and ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cached_property, lru_cache
 from operator import gt

@@ -10,8 +10,6 @@ range overlaps, and the exact range is checked on the candidates.
 Benchmark for the threshold: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import prod
 from typing import Any

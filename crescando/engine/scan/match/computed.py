@@ -9,8 +9,6 @@ against the whole predicate, since another conjunct may still exclude it.
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ that are stored when it is made, so it serves one scan and no row images.
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

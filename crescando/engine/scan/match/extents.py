@@ -6,8 +6,6 @@ of a `monotonic` expression exclude zones, if the sample shows that the rows are
 Benchmark for the thresholds: ``bench-history``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any

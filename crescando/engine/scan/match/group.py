@@ -4,8 +4,6 @@ An operation has two numbers in a cycle: its *batch index*, which follows log or
 within its group. `ShapeGroup.order` maps the second to the first, and is ascending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -8,8 +8,6 @@ the constants, so most rows that match nothing cost one bit test. `join` convert
 Benchmarks for the thresholds: ``bench-engine`` and ``bench-application``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Protocol
 

@@ -5,8 +5,6 @@
 Benchmark for the thresholds: ``bench-application``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ evaluated on the whole block per operation or, for few rows, on the cross produc
 Benchmarks for the thresholds: ``bench-engine``, ``bench-shared`` and ``bench-application``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, replace

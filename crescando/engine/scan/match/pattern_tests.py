@@ -3,8 +3,6 @@
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import repeat
 from typing import Any, NamedTuple

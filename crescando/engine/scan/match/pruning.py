@@ -6,8 +6,6 @@ is receiving, so its predicate must show which of them it cannot match.
 Benchmark for the threshold: ``bench-paper``.
 """
 
-from __future__ import annotations
-
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.statement.owned_ranges import containing
 from crescando.compute.statement.partition import carries_positions, position_function

@@ -7,8 +7,6 @@ of these operands, whose result is a bitmap of its rows.
 Benchmark for the thresholds: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

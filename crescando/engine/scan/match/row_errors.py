@@ -4,8 +4,6 @@ The choice depends only on keys and causes, never on storage layout or scan orde
 NULL, which occurs in rejected keys, sorts first; NaN sorts last; strings sort by code point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any

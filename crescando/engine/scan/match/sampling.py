@@ -6,8 +6,6 @@ They affect only speed.
 Benchmarks for the thresholds: ``bench-application``, ``bench-history`` and ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Exact arithmetic on operands. A result is None if the bounds cannot rule out an overflow or rounding."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.scaled import UNITS_MAX

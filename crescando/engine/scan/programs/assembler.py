@@ -7,8 +7,6 @@ carried over only when it is used.
 Benchmark for the threshold: ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Benchmark for the threshold: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

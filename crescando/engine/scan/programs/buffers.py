@@ -3,8 +3,6 @@
 Benchmark for the threshold: ``bench-functions``.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 from weakref import ref

@@ -1,7 +1,5 @@
 """Leave an expression to the evaluator, which receives the registers of its columns for each tile."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -3,8 +3,6 @@
 Such an expression is evaluated once, and each comparison becomes an instruction.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """Describe the program of a read for EXPLAIN. The program is compiled if necessary, but not run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Print the instructions of a scan, from the words that the kernel executes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from crescando.compute.kernels import program_format as ops

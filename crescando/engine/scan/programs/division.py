@@ -6,8 +6,6 @@ of an undivided scan.
 Benchmark for the thresholds: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute import kernels

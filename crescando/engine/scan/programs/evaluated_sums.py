@@ -7,8 +7,6 @@ strings take the same path, so that only those of a tile exist at a time.
 Benchmark for the threshold: ``bench-functions``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

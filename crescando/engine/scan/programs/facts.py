@@ -1,7 +1,5 @@
 """What the executions of a shape have learned about its data, and the ways to abandon a program."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple

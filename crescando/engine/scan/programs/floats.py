@@ -1,7 +1,5 @@
 """Translate the arguments of the sums behind variances and covariances, without calls of the evaluator."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

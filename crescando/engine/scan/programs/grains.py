@@ -4,8 +4,6 @@ An expression has the *grain* g in a number x if it depends only on ``x // g``. 
 in its timestamp, so a table with a row per day replaces whatever is computed from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from math import gcd

@@ -4,8 +4,6 @@ A pass scans the same state again, and groups only the rows whose keys have a ha
 little of each pass remains: after HAVING and a limit, or once distinct values have become their count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """The names of the instructions and of their operands. `kernels.program_format` specifies their effects."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.compute.kernels import program_format as ops

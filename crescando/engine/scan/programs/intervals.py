@@ -1,7 +1,5 @@
 """Turn comparisons with constants into closed intervals of keys, and lists into sorted keys, when binding."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from struct import Struct
 

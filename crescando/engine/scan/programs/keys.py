@@ -1,7 +1,5 @@
 """Turn the probes of a join into the numbers that stand for its keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple

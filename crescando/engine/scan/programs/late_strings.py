@@ -4,8 +4,6 @@ The scan collects their columns instead. It would otherwise keep every string th
 of long ones can exceed a page many times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from crescando.compute.expressions import string_cost

@@ -6,8 +6,6 @@ The inputs are *digits*: codes of strings, numbers at their `grains`, and tests.
 Benchmarks for the thresholds: ``bench-shared``, ``bench-functions`` and ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from math import prod
 from typing import Any, NamedTuple

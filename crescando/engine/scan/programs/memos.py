@@ -5,8 +5,6 @@ A memo depends on no row, so all shapes and states share it, and a write leaves 
 Benchmark for the threshold: ``bench-functions``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from operator import attrgetter
 

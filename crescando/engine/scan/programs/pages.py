@@ -1,7 +1,5 @@
 """Turn the columns that a program has produced into the pages of its result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The relations whose columns a scan can read, and the *operands* that stand for expressions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from functools import cached_property

@@ -1,7 +1,5 @@
 """A compiled read: its scans in their order, and the guards that are checked before they begin."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from operator import itemgetter

@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar

@@ -9,8 +9,6 @@ It collects all rows until `rows.OutputRows` first reduces them to ten, of which
 Few of the later rows pass that, and each further reduction tightens it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ that have finished never make a writer copy.
 Benchmark for the threshold: ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple

@@ -7,8 +7,6 @@ only when it is aggregated or returned. Every table is thus scanned and looked u
 Benchmark for the thresholds: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from functools import partial, reduce
 from typing import Any, NamedTuple

@@ -7,8 +7,6 @@ are reduced whenever they are full.
 Benchmark for the threshold: ``bench-functions``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -13,8 +13,6 @@ Invariants:
 Benchmark for the thresholds: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial

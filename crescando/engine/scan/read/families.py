@@ -6,8 +6,6 @@ output has parameters or a limit is a family of its own.
 Benchmark for the thresholds: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 

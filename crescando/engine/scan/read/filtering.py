@@ -1,7 +1,5 @@
 """Apply the group filters of the reads of a cycle; see `engine.group_filters`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64

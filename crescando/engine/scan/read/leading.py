@@ -8,8 +8,6 @@ Unlike a running threshold, this works for any row order. Without it, crowds of 
 Benchmark for the thresholds: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any

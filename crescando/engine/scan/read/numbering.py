@@ -3,8 +3,6 @@
 `totals` chains one `Numbering` per key column: the numbers of one column are the *parents* of the next.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute import kernels

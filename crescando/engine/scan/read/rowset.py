@@ -11,8 +11,6 @@ the arrival order.
 Benchmarks for the thresholds: ``bench-shared`` and ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial

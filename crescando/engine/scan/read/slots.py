@@ -5,8 +5,6 @@ per slot. A field is computed once per row however many reads match it. Other ag
 distinct value of a slot once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import frexp
 from typing import Any

@@ -1,7 +1,5 @@
 """Aggregate a collector's pairs, or the bitmaps of up to 64 reads at a time, into `slots`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import compress
 

@@ -5,8 +5,6 @@ hold. Since a write's effect on a row depends only on that row, blocks can be wr
 is complete when `BlockWriter.write` returns. `Segment` copies on write and records the changed zones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Record the before and after values of the rows that one batch changes, for feeds; see `engine.changes`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, Mask

@@ -11,8 +11,6 @@ writes, and those that create a row, are left to the rounds.
 Benchmark for the thresholds: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -5,8 +5,6 @@ write touches a row, no other can match it, with or without that write. The tria
 second write that touches a row, once one of them is uncertain.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, Mask

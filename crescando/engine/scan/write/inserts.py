@@ -7,8 +7,6 @@ stored row with that key, if any, and the replay resolves conflicts on one row i
 Benchmarks for the thresholds: ``bench-application`` and ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import groupby

@@ -9,8 +9,6 @@ group that exceeds the memory limit, only the counts remain, and the replay matc
 sorts events by image and then by time, so that one binary search finds an image's next event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property

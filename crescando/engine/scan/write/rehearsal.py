@@ -13,8 +13,6 @@ Failures that do not depend on each other thus take two passes, however many the
 needs more than `PASSES_MAX`, it is halved, and later passes start from the images that its first half leaves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

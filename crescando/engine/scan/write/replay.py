@@ -17,8 +17,6 @@ upsert names, are evaluated again after any round that may have changed them.
 Benchmark for the threshold: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import lt
 from typing import NamedTuple

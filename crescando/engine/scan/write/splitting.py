@@ -6,8 +6,6 @@ operations before a large write, that write and those after it then run one afte
 split affects only speed, so replicas need not agree on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Find the rows that writes would reject, without changing a table; see `engine.atomic_writes`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.compute.columns.sort_keys import I64

@@ -5,8 +5,6 @@ its key throughout the batch: its row may be deleted and inserted again, but at 
 `replay` changes only images; `RowImages.write_back` stores their final state at the end of the cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import itemgetter

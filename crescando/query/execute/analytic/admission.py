@@ -1,7 +1,5 @@
 """Lets queries share DuckDB's memory, and repeats one alone if it ran out of memory among others."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

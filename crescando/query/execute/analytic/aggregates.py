@@ -5,8 +5,6 @@ that are DISTINCT or random (`is_native`), or have a value outside `_FLOAT_RANGE
 depends on the row order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.catalog.datatypes.registry import PRECISION_MAX

@@ -5,8 +5,6 @@ bound is the farthest of those of all rows so far. That is itself a window funct
 allow in a frame, so it becomes one of the `WindowColumns`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Evaluates a `terms.Callback` on a batch of rows from DuckDB."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

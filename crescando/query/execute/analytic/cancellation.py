@@ -1,7 +1,5 @@
 """Cancellation of a DuckDB query: each step registers a function that stops it while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

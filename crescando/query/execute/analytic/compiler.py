@@ -4,8 +4,6 @@ All names are generated: ``t0`` is an extract (the rows fetched from one table),
 a column. `scalars` compiles the expressions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ On a few rows, declaring the inputs and binding the query cost as much as runnin
 execution that scans an input, even of a prepared statement, so the plan itself cannot be kept.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

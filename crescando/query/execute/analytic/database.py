@@ -4,8 +4,6 @@ A query sees only its extracts, the rows fetched from storage, as Arrow tables. 
 are Python functions that call the engine's evaluator (`terms.Callback`).
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

@@ -4,8 +4,6 @@ A guard cannot prevent an error deep inside such a subquery, as in a WITH query 
 therefore replaced with an error that names it. If a row raises that, the statement runs again with it.
 """
 
-from __future__ import annotations
-
 from crescando.errors import ReadFailedError
 from crescando.query.logical import plan, walk
 

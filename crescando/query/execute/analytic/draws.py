@@ -1,7 +1,5 @@
 """Writes ``random()`` and ``gen_random_uuid()`` in DuckDB's SQL."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection

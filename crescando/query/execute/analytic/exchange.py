@@ -1,7 +1,5 @@
 """Converts between the engine's columns or values and the Arrow arrays that DuckDB reads and returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The compiled columns, queries and FROM items of a program for DuckDB."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ errors of the other rows. They also make joins slower, so `query` uses them only
 except where they prevent effects.
 """
 
-from __future__ import annotations
-
 from crescando.expressions.expression import Call, Expr
 from crescando.query.logical import plan, walk
 from crescando.query.logical.laziness import argument_guards, has_subquery

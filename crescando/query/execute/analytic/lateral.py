@@ -3,8 +3,6 @@
 A long IN list is such a subquery, and the length of a list parameter is known only here.
 """
 
-from __future__ import annotations
-
 from crescando.query.execute.analytic.fields import FromItem
 from crescando.query.logical import plan, walk
 

@@ -1,7 +1,5 @@
 """Converts between stored arrays and DuckDB's lists, which it can aggregate into and unnest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -5,8 +5,6 @@ long value in all of them. A scan returns at most one Arrow batch at a time, so 
 small vectors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

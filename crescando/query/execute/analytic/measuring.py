@@ -5,8 +5,6 @@ concatenation, as the argument of a callback, or as part of the result. The comp
 a query can have long strings, each one first passes their lengths to a function that claims the sum.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

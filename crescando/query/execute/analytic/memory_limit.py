@@ -1,7 +1,5 @@
 """Keep DuckDB within the memory that the process has free, since it cannot reserve before it allocates."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ If a vector has rows of several partitions, DuckDB copies the result for each ro
 count the copies. A filter on the window's input therefore measures the partitions beforehand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from zlib import crc32
 

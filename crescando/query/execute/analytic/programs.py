@@ -1,7 +1,5 @@
 """Keeps the compiled programs of a plan, whether or not it has fragments."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The work runs in its own thread while the caller waits, so that a timeout or cancellation can interrupt it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ DuckDB's functions belong to the instance, which all queries share. So there is 
 first argument identifies the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ DuckDB runs subqueries as joins, which lose that order (see `logical.row_order`)
 hidden sort keys to the source.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from crescando.expressions.draws import DRAWS

@@ -4,8 +4,6 @@ DuckDB has them only for equality with an uncorrelated subquery. For any other o
 rows as structs, in which NULL is an ordinary value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _MEMBERSHIP = {"IN": "= ANY", "= ANY": "= ANY", "<> ALL": "<> ALL"}

@@ -1,7 +1,5 @@
 """Compiles typed expressions, including their subqueries, aggregates and window functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast

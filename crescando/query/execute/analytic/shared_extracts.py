@@ -5,8 +5,6 @@ again in any case. One that has a filter is kept only once its table has stayed 
 since reading all rows costs more. Stamps show whether a table has changed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence

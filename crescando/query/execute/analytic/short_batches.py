@@ -4,8 +4,6 @@ A window returns a short batch for each group of partitions. On those, the fixed
 arithmetic of wide decimals exceeds the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any

@@ -4,8 +4,6 @@ They take chunked Arrow arrays. DuckDB sums a vardecimal as three integers, its 
 the point, and two such groups after it. Numbers with more digits, and NaN, are listed in a string instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from decimal import Decimal
 from functools import reduce

@@ -1,7 +1,5 @@
 """Reads the system relations of a server, which has their rows as Python values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 DuckDB still evaluates every condition, so an extract may hold any superset of the rows that matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import cast
 

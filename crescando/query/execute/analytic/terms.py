@@ -7,8 +7,6 @@ Invariants:
 - An operator without an exact equivalent becomes a `Callback` into the engine's evaluator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from decimal import Decimal

@@ -4,8 +4,6 @@ A daemon thread that asks for the interpreter lock during finalization is ended 
 aborts the process if DuckDB's C++ code is on it. That includes importing DuckDB and freeing its objects.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

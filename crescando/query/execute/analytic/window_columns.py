@@ -1,7 +1,5 @@
 """Turns window functions into columns, for the places where DuckDB allows none: frames and subqueries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

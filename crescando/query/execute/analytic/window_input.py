@@ -3,8 +3,6 @@
 Unlike the rules of `rewrite.splits`, this must accept every query, including correlated and volatile ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager

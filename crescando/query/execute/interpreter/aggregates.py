@@ -1,7 +1,5 @@
 """Computes aggregates over groups, or over the frames of a window."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

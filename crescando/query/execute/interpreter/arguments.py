@@ -1,7 +1,5 @@
 """Evaluates the arguments and clauses of an aggregate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

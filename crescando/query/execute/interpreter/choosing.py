@@ -1,7 +1,5 @@
 """Applies DISTINCT, ORDER BY and LIMIT. The outputs are computed only for the rows that can be chosen."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -5,8 +5,6 @@ treats the rows of one owner as a relation of their own, and keeps them in the o
 the method of Neumann and Kemper's "Unnesting Arbitrary Queries".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

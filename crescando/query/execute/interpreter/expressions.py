@@ -1,7 +1,5 @@
 """Evaluates the typed expressions of a plan on the interpreter's rows."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache

@@ -5,8 +5,6 @@ are a range of the sorted sales. That is aggregated like the frame of a window. 
 aggregates need the pairs, these are built from the ranges, provided that they hardly overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Groups the interpreter's rows. A group keeps the columns of its first row, from which its keys follow."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import product
 from math import prod

@@ -1,7 +1,5 @@
 """Joins the interpreter's rows. The result has the order of the left input, and then that of the right."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

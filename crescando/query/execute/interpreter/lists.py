@@ -1,7 +1,5 @@
 """Collects rows into arrays or strings, and expands arrays into rows."""
 
-from __future__ import annotations
-
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.joining import joined, rows_of, run_starts, runs_of, value_of

@@ -1,7 +1,5 @@
 """The rows of each group, for the aggregates that sort or compare them: modes and percentiles."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

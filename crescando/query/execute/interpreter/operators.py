@@ -1,7 +1,5 @@
 """Evaluates the queries of a plan, operator by operator. All sorts are stable, which keeps implied orders."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple

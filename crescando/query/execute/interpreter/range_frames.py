@@ -1,7 +1,5 @@
 """Computes the values at which a RANGE frame begins or ends, such as ``sent - interval '1 day'``."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL

@@ -1,7 +1,5 @@
 """Expands series and arrays into rows, and combines the rows of set operations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

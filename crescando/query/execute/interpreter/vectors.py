@@ -1,7 +1,5 @@
 """The rows that the interpreter's operators exchange, and the keys by which they are sorted and grouped."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Computes window functions on the interpreter's rows."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Binds the tree of a join to a `JoinShape`, and builds each statement's request and result."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The columns of a shared join, and the binder of expressions over them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

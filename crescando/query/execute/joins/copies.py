@@ -4,8 +4,6 @@ A copy is read from a join's snapshot, and sent with its first read. It serves l
 stamps change, so a table is sent once per version.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Executes a join in the client, for a store whose engine cannot, if DuckDB is not installed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends the reads of a round, to the live tables or to a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from typing import TypeVar

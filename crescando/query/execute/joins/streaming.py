@@ -1,7 +1,5 @@
 """Streams a shared join through its driving table; see `execute.streaming`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Storage executes the join as it does any other. If the commit must validate it, 
 one read of each table, with the join's filter and columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crescando.client.data.answer import Answer

@@ -5,8 +5,6 @@ first. A condition goes to the lowest branch that has all its columns. Storage c
 within a branch, once it knows how many rows they keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache

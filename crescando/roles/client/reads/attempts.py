@@ -11,8 +11,6 @@ Invariants:
 - An attempt does not time out while a long message is in transit, which may be its result or delay that.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Sequence

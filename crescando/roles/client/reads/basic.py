@@ -10,8 +10,6 @@ Invariants:
   soon as it needs a retry or a Config.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence

@@ -5,8 +5,6 @@ leader's replies. A stale Config costs only time, because storage processes chec
 own.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando.errors import RemoteProtocolError

@@ -6,8 +6,6 @@ The Config chooses a read's replicas by its replica offset, so the client tries 
 Routers take no part in this, and a stale Config costs only time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from math import inf
 

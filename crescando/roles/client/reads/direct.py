@@ -5,8 +5,6 @@ one number sequence. Their results carry the negated number, which distinguishes
 operations.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Container, Sequence
 

@@ -5,8 +5,6 @@ the mean plus four deviations, and doubles on expiry until the next sample (Jaco
 Partridge 1987, §5).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.types import ProcessId

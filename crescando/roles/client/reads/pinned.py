@@ -10,8 +10,6 @@ Invariants:
   available for ``give_up_s``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import count, groupby, islice

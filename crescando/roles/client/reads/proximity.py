@@ -4,8 +4,6 @@ A result from a near replica saves half a round trip. Preferring it affects only
 replica is slow, or while the client has so many reads that they should be spread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from math import inf

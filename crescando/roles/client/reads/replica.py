@@ -1,7 +1,5 @@
 """Track a client's out-of-band requests to one named process. They are never retried."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import get_args
 

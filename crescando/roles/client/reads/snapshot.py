@@ -9,8 +9,6 @@ Invariants:
 - A read is not retried after its deadline, because its caller may have stopped waiting long ago.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import groupby

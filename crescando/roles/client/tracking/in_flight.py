@@ -5,8 +5,6 @@ is complete when the scopes of its results cover its key ranges; a result that c
 duplicate. If results are overdue, `outcomes` sends an *inquiry*, which asks the replicas for them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any

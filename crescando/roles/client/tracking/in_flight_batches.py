@@ -5,8 +5,6 @@ reported for many at once. It gets an `InFlight` record only when it is looked u
 because one result does not complete it. From then on the client core handles it through that record.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterator, Sequence
 

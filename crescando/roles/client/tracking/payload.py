@@ -4,8 +4,6 @@ Each distinct shape is encoded once per submission. A message's payload holds th
 parameters. All writes of a write batch, or of a transaction's commit, share one message.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

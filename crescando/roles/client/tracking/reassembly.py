@@ -4,8 +4,6 @@ The pages of one result arrive in order over one connection. If it ends between 
 the pages received so far are discarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import repeat
 

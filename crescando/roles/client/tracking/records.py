@@ -4,8 +4,6 @@ Requests that were submitted together, or in one iteration of an event loop, sta
 possible, and their results are reported in batches too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby

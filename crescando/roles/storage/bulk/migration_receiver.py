@@ -10,8 +10,6 @@ Invariants:
   stays unreachable.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from crescando.compute.statement.load_steps import LoadStep

@@ -9,8 +9,6 @@ Invariants:
 - Nothing is sent twice on one connection.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 

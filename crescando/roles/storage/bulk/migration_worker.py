@@ -14,8 +14,6 @@ Invariants:
 - Only the scan thread changes this state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

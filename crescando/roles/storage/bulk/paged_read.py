@@ -1,7 +1,5 @@
 """One client's read of a pin, which returns a page for each fetch and can compute the later pages ahead."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple, cast
 

@@ -4,8 +4,6 @@ They have a queue of their own, because they need not wait for earlier writes. E
 of its pin, by which the scan thread finds the pin.
 """
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

@@ -22,8 +22,6 @@ later, and the pin ends then. If the client is only suspended, it is expelled wh
 then has a whole lease, in which the client can rejoin under a new identity and keep it again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field

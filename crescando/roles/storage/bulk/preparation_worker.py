@@ -1,7 +1,5 @@
 """The scan thread's side of large writes: estimates them, and advances their branches within the memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

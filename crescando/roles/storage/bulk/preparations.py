@@ -11,8 +11,6 @@ Invariants:
   leave the whole work of the next one to its log position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any

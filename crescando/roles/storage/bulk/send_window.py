@@ -6,8 +6,6 @@ to that. It never shrinks, since a late acknowledgement may only mean a busy pro
 starts again, and so follows changes of the link.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import NamedTuple

@@ -14,8 +14,6 @@ Invariants:
 - The Config at an entry's position determines whether its load is open.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

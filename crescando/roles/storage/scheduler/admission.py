@@ -11,8 +11,6 @@ Invariants:
   could gain nothing by it, and stays in log order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field

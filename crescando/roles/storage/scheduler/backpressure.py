@@ -9,8 +9,6 @@ A delivered write is always executed, or replicas would diverge. A process that 
 that position on (`routing.headroom`).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crescando.roles.limits import UNLIMITED

@@ -1,7 +1,5 @@
 """`OperationBatch`, the unit in which `Admission` queues operations. It is split when a cycle is full."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

@@ -11,8 +11,6 @@ refute an overestimate, so larger ones are tried periodically (`Trials`). The fi
 admitted. Estimates affect when an operation runs, never its result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary

@@ -1,7 +1,5 @@
 """Cache decoded shapes, and decode long runs of one shape into columns, for `deliveries`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@
 style of PostgreSQL's ``pg_get_expr`` and ``pg_get_viewdef``.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from crescando.sql.postgres.deparse.constants import type_name

@@ -1,7 +1,5 @@
 """Prints types and constants as PostgreSQL does."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC
 

@@ -4,8 +4,6 @@ Implicit casts are shown for strings and numbers, in which clients expect them. 
 again when the SQL is read.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Prints queries, with ``*`` expanded and every column qualified, so that no new name can change them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count

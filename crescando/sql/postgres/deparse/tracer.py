@@ -1,7 +1,5 @@
 """A binder that records what each node of a statement refers to."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from itertools import count
 from typing import NamedTuple

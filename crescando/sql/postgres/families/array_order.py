@@ -1,7 +1,5 @@
 """Binds the functions that rearrange arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.sql.postgres import arrays, rules

@@ -1,7 +1,5 @@
 """Binds the operators and functions of arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.compute.functions.arrays import OPEN_BOUND

@@ -3,8 +3,6 @@
 The expression of such a value is the int64 that has these bits last, after zeros.
 """
 
-from __future__ import annotations
-
 from crescando.errors import PostgresError
 from crescando.sql.postgres import rules
 from crescando.sql.postgres.literals import unsupported

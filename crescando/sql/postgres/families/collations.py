@@ -1,7 +1,5 @@
 """Binds the functions and operators whose result depends on the `meanings` of their strings."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.sql.postgres import meanings, rules

@@ -1,7 +1,5 @@
 """Binds the functions of dates and times that read the clock, take a zone, or have faster operators."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.catalog.datatypes.temporal import fields

@@ -1,7 +1,5 @@
 """Binds the functions that return random values. Each is computed from ``random`` or ``gen_random_uuid``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

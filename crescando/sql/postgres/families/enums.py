@@ -1,7 +1,5 @@
 """Binds the casts, the order and the functions of enums. Equality is that of the stored labels."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

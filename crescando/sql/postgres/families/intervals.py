@@ -4,8 +4,6 @@ A stored interval is packed. Where its parts are evident from its expression, as
 of timestamps, the binder computes with those integers instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache, partial, reduce
 from typing import Any

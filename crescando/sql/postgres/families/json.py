@@ -1,7 +1,5 @@
 """Binds the JSON functions that take values of any type or return sets, and the comparisons and casts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from json import dumps

@@ -1,7 +1,5 @@
 """Binds the arithmetic and casts of floats, and the mathematical functions that have no plain signature."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import reduce

@@ -1,7 +1,5 @@
 """Binds the aggregates of ``cidr``, which PostgreSQL computes as ``inet``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando.sql.postgres.rules import CALLS, Call

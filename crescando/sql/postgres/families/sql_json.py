@@ -1,7 +1,5 @@
 """Binds what `parser.sql_json` reads, and the strict and unique JSON aggregates, by the plain builders."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from itertools import product

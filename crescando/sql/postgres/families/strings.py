@@ -1,7 +1,5 @@
 """Binds the string functions and pattern operators that a signature alone does not describe."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

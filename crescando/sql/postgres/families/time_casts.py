@@ -1,7 +1,5 @@
 """Binds the casts of dates, times and intervals, and the conversions between time zones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Binds ``pg_input_is_valid``, which applies the input function of a built-in type in the client."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

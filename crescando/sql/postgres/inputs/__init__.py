@@ -1,7 +1,5 @@
 """PostgreSQL's input functions, which read literals, parameters and COPY data from strings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Parses dates, times and timestamps in the current zone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crescando.catalog.datatypes import STORED_AS

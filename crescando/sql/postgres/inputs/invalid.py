@@ -1,7 +1,5 @@
 """The errors for invalid values, in PostgreSQL's words."""
 
-from __future__ import annotations
-
 from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 

@@ -1,7 +1,5 @@
 """Parses ``numeric``, and recognizes the spellings of numbers that the store does not read."""
 
-from __future__ import annotations
-
 import decimal
 import re
 from decimal import Decimal

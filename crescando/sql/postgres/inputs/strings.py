@@ -1,7 +1,5 @@
 """The forms of ``bytea``, and of ``uuid`` and the JSON types, which the store holds as strings."""
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes import json, uuids
 from crescando.compute.functions.binary import parse_bytea as parse_bytea
 from crescando.sql.postgres import oids

@@ -1,7 +1,5 @@
 """The SQL of views, defaults, constraints and indexes, as ``pg_get_viewdef`` and its relatives return it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property

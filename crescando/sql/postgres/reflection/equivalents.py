@@ -4,8 +4,6 @@ A *pattern* is an expression in which ``$1``, ``$2`` and so on are the operands,
 as it is written. An empty pattern means that the dialects agree.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

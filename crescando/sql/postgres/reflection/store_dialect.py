@@ -4,8 +4,6 @@ Each node is rewritten while PostgreSQL's binder types it. What has no equivalen
 `UNTRANSLATED`, which exists nowhere, so that a restore fails instead of changing its meaning.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable, Iterable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Connect a real `LockTable` to the simulated cluster, as `composition.backend.reconnecting` does to a real one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

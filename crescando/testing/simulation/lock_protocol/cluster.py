@@ -1,7 +1,5 @@
 """What surrounds the lock manager: virtual time, connections, leaders, the log and the supervisors."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace

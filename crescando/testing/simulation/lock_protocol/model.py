@@ -6,8 +6,6 @@ holder lists must not hide their commits from storage. The manager cannot compar
 that returns to a table with those is left to validation altogether.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The threads of a simulated client, and the time that their work takes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 

@@ -1,7 +1,5 @@
 """The names of the simulated rows, and the storage that a large write reads in order to test its claims."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager

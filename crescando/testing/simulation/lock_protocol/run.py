@@ -1,7 +1,5 @@
 """Run one seed of the lock protocol: its clients, its faults, its supervisors and the final checks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Count the messages and the rare situations of a run, so that a soak can show its coverage."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from crescando.locking.delegate import LockDelegate

@@ -1,7 +1,5 @@
 """Take locks through a real `Locker`, and record in the model what each request has promised."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass

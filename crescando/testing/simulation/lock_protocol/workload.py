@@ -1,7 +1,5 @@
 """The programs of the simulated connections."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A `Log` whose followers learn a decision from a majority's acceptances (as in SC09 Table 6.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

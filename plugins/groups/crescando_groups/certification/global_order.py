@@ -1,7 +1,5 @@
 """Certification protocols in which a log among all members orders the transactions (SC09 chapter 6)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from itertools import islice

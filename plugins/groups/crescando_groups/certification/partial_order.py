@@ -1,7 +1,5 @@
 """Certification ordered by a genuine multicast, which involves only its addressees (SC09 section 6.4)."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from crescando_groups.certification.payloads import Read, Value

@@ -1,7 +1,5 @@
 """The payloads that applications exchange with a certification protocol, encoded with MessagePack."""
 
-from __future__ import annotations
-
 import msgspec
 
 

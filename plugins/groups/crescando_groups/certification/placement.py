@@ -1,7 +1,5 @@
 """The fixed assignment of items to groups, and the roles that follow from it in a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from crescando.errors import SpecError

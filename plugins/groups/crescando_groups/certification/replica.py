@@ -1,7 +1,5 @@
 """The base class of the certification protocols: versioned items, read validation and backpressure."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import Counter
 from typing import ClassVar

@@ -4,8 +4,6 @@ A message carries how many messages each member had sent to each group in its ca
 deliveries would miss a chain of messages that leaves a group and returns to it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

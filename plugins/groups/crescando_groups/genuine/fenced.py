@@ -4,8 +4,6 @@ The addressees of a message agree on the maximum of their clocks and acknowledge
 member that has all acknowledgements has therefore received every message that can get a smaller timestamp.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Collection

@@ -9,8 +9,6 @@ Here it suffices to have confirmed a predecessor whose destinations the message 
 message cannot then become stable before the predecessor.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

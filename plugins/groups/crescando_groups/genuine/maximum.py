@@ -3,8 +3,6 @@
 This is global data computation with a perfect failure detector, restricted to the maximum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 

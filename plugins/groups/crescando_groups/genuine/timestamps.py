@@ -4,8 +4,6 @@ Each destination group decides a proposal, its clock, in its log. The largest pr
 timestamp, and a second decision advances the clock beyond it. Members deliver in timestamp order.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable

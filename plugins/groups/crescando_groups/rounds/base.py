@@ -6,8 +6,6 @@ addresses only its sender's group and needs no round. An optional `Schedule` pip
 when each is sealed and delivered.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from crescando_groups.context import Context

@@ -1,7 +1,5 @@
 """Atomic multicast in rounds (see `base`) while each group keeps a majority (SC09 4.2.3, 4.2.4, 5.1)."""
 
-from __future__ import annotations
-
 from crescando_groups.context import Context
 from crescando_groups.rounds.base import RoundProtocol
 from crescando_groups.rounds.exchange import DirectExchange

@@ -1,7 +1,5 @@
 """The exchange of bundles (one group's messages for one round) between groups that do not fail."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

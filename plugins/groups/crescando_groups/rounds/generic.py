@@ -8,8 +8,6 @@ so the cut includes every bundle that was delivered anywhere. Conflicting messag
 which is why it needs no quorum of two thirds.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

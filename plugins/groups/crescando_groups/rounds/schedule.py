@@ -1,7 +1,5 @@
 """When a group sends and delivers its bundles of messages under pipelined rounds (SC09 section 5.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from crescando.errors import SpecError

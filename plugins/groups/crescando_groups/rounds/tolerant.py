@@ -1,7 +1,5 @@
 """Atomic multicast in rounds (see `base`) that removes lost groups from its view (SC09 section 4.3.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from crescando_groups.context import Context

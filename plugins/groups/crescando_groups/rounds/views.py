@@ -1,7 +1,5 @@
 """The exchange of bundles for the `Tolerant` protocols, among an agreed view of live groups (SC09 4.3.2)."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

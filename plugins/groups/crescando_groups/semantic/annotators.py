@@ -4,8 +4,6 @@ Pass each result as ``obsoletes=`` to one `send`, always of the same member. The
 message numbers, so other messages may be sent in between; these never become obsolete.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable
 from functools import partial

@@ -1,7 +1,5 @@
 """A queue that purges obsolete messages, used for delivery and for retransmission."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 An encoding may miss a pair, which only prevents a purge. It must never contain a false pair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

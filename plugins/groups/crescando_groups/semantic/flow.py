@@ -4,8 +4,6 @@ An *annotation* names the earlier messages that a message makes obsolete; they a
 queue. Readers report their unread counts, and a sender blocks while a trusted reader's buffer is full.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Broadcast that may skip obsolete messages, with uniform and causal variants (PE02 chapter 4)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Broadcast in which the sender purges obsolete messages from its queue for each peer (PE02 4.2)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import Any, ClassVar

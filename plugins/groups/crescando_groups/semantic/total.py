@@ -1,7 +1,5 @@
 """Totally ordered broadcast in which slow readers skip obsolete messages (PE02 section 4.6)."""
 
-from __future__ import annotations
-
 from crescando_groups.context import Context
 from crescando_groups.contract import Message
 from crescando_groups.log import Log

@@ -1,7 +1,5 @@
 """View-synchronous broadcast in which slow readers skip obsolete messages (PE02 section 4.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

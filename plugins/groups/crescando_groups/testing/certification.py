@@ -1,7 +1,5 @@
 """Runs transactions against a certification protocol in seeded simulations with faults, and checks them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Test a protocol in seeded runs with faults, using the checker named after each declared guarantee."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Iterable

@@ -3,8 +3,6 @@
 Each checker states its property and yields the violations. A *correct* member is one that does not crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from graphlib import CycleError, TopologicalSorter
 from itertools import combinations, pairwise

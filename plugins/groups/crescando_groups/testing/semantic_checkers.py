@@ -4,8 +4,6 @@ A member *covers* a message if it delivers that message or one that makes it obs
 liveness checkers together ensure that only obsolete messages are omitted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import combinations
 

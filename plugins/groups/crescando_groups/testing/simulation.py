@@ -1,7 +1,5 @@
 """Runs real member cores in virtual time, over links with delay, limited bandwidth and faults."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter, deque

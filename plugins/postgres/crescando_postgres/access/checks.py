@@ -3,8 +3,6 @@
 An unknown kind of DDL is denied.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 

@@ -1,7 +1,5 @@
 """GRANT, REVOKE and ALTER DEFAULT PRIVILEGES. There are no grant options, so the grantor is the owner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A role's statement needs a catalog that was requested less than `LEASE_S` ago, a
 only `LEASE_S` after its commit. It thus holds on all servers, without a round trip for each statement.
 """
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 from time import monotonic

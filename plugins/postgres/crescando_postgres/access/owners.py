@@ -1,7 +1,5 @@
 """OWNER TO, REASSIGN OWNED and DROP OWNED."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

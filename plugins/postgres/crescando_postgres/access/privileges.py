@@ -1,7 +1,5 @@
 """The objects that have an owner and privileges, and what a role may do with them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """CREATE, ALTER and DROP ROLE, and the GRANT and REVOKE of membership."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Sequence

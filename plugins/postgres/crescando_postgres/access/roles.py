@@ -1,7 +1,5 @@
 """The roles of a store. They share one catalog entry, so concurrent changes cannot form a cycle."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Passes on the cancel requests for sessions that a server does not have."""
 
-from __future__ import annotations
-
 import asyncio
 
 from crescando_postgres.activity.peers import Peers, Signal

@@ -3,8 +3,6 @@
 They are served without authentication, so they contain no statements and no error messages of a source.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from time import monotonic

@@ -1,7 +1,5 @@
 """What a server reports of its sessions, to its own system views and to those of other servers."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """``pg_cancel_backend`` and ``pg_terminate_backend``. Importing this module registers them."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from time import monotonic

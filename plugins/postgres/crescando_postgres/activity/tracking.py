@@ -1,7 +1,5 @@
 """The current statement and the counters of one session, and the log of slow statements."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

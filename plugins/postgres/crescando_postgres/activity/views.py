@@ -1,7 +1,5 @@
 """The system views of sessions, statements, locks, databases and followers, registered on import."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """PostgreSQL's built-in types and keywords, and how it spells names."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

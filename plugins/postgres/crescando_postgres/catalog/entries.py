@@ -1,7 +1,5 @@
 """An entry of the store's catalog with the OIDs of its parts, and the rows that depend on nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Any, Literal, NamedTuple
 from zlib import crc32

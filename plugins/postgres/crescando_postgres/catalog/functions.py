@@ -1,7 +1,5 @@
 """The system functions that concern the session and the server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial

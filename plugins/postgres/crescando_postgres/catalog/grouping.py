@@ -1,7 +1,5 @@
 """Finds the primary keys without which a view's GROUP BY is invalid. A dump must restore them first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """The system functions that describe an object: its name, definition, comment and size."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Converts between names and OIDs as one session's search path requires."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The functions, operators and casts that the binder accepts, as the catalog lists them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cache
 from itertools import permutations

@@ -1,7 +1,5 @@
 """The functions that report privileges, and the text form of access control lists."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

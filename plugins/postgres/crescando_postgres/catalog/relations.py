@@ -5,8 +5,6 @@ reads decides how long its rows are reused. A relation without a generator descr
 cannot have, and is empty.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable

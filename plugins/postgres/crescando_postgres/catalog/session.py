@@ -1,7 +1,5 @@
 """What the system relations and functions know about the session that runs a statement."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property

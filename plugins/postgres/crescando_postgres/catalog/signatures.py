@@ -4,8 +4,6 @@ A line has names, a colon, and signatures. A capital letter stands for each type
 marks a variadic argument, and ``?`` an optional one. A test binds each signature.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import product

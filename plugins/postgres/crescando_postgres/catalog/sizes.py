@@ -1,7 +1,5 @@
 """The committed row counts and the memory of tables, which storage processes report without a scan."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import crescando

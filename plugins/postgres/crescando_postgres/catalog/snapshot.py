@@ -1,7 +1,5 @@
 """The objects of one database by name and OID, for one version of a store's catalog."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Mapping

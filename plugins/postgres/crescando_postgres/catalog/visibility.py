@@ -1,7 +1,5 @@
 """Limits ``information_schema`` to the objects that a role owns or has privileges on."""
 
-from __future__ import annotations
-
 from crescando.catalog.names import Namespace
 from crescando_postgres.access.privileges import Rights, of_entry, of_schema, relations_of
 from crescando_postgres.catalog.relations import Row

@@ -4,8 +4,6 @@ Arrow converts a column whose fields all have their usual form. Any other column
 which applies all of PostgreSQL's rules and finds the row of an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

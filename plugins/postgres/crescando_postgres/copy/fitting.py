@@ -1,7 +1,5 @@
 """Decode single fields of a COPY, and apply the length, precision or labels of their column."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial

@@ -1,7 +1,5 @@
 """``COPY ... FROM STDIN``: one atomic write of the rows that a client sends."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import deque

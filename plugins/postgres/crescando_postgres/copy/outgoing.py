@@ -1,7 +1,5 @@
 """``COPY ... TO STDOUT``: the pages of a result, as CopyData messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Decide whether an invalid field fails a COPY or, with ``ON_ERROR ignore``, only loses its row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

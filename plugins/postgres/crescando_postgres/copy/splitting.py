@@ -1,7 +1,5 @@
 """Split the input of a COPY into rows and fields, wherever the client has divided it into messages."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator, Sequence

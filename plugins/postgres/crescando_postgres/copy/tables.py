@@ -1,7 +1,5 @@
 """Find the table and the columns that a COPY names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando import ColumnDef, Session, TableSchema

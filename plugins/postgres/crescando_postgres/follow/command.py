@@ -1,7 +1,5 @@
 """The options of ``crescando-postgres`` that concern following."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

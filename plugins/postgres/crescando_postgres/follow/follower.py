@@ -1,7 +1,5 @@
 """The life cycle of a follower: its first start, standing by, retries, and the end of following."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import threading

@@ -1,7 +1,5 @@
 """The errors of a follower."""
 
-from __future__ import annotations
-
 from crescando import errors
 
 

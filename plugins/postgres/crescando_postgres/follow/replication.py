@@ -7,8 +7,6 @@ Invariants:
 - Only stored positions are acknowledged, so a slot that is ahead of the store reveals lost changes.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterable, Mapping, Set

@@ -4,8 +4,6 @@ A temporary slot copies some tables into a scratch store. Once the follower has 
 tables are pinned, and the slot's stream brings the scratch copy to exactly their position.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Iterable, Iterator, Sequence

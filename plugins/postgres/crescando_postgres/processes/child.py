@@ -1,7 +1,5 @@
 """The main process's handle of one worker, which it starts, updates and replaces."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -12,8 +12,6 @@ force:
    built. Otherwise the proposal is withdrawn, and the next reload proposes generation 6.
 """
 
-from __future__ import annotations
-
 import mmap
 
 import msgspec

@@ -1,7 +1,5 @@
 """A worker process: a `Server` that receives its connections from the main process."""
 
-from __future__ import annotations
-
 import signal
 
 if __name__ == "__main__":

@@ -1,7 +1,5 @@
 """Parses the statements that the server executes itself, such as BEGIN, SET, DECLARE and PREPARE."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Parses CREATE, ALTER and DROP DATABASE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

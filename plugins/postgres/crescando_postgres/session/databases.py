@@ -3,8 +3,6 @@
 A server holds a shared advisory lock for each database in which it has sessions, so other servers see them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Executes the statements of one session, and holds its settings, transaction, statements and portals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``pg_export_snapshot`` and SET TRANSACTION SNAPSHOT, which let several sessions read one state."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

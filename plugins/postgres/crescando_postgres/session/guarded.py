@@ -5,8 +5,6 @@ Migration tools write it for statements that have no IF NOT EXISTS, such as CREA
     DO 'BEGIN statement; EXCEPTION WHEN duplicate_object THEN NULL; END'
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crescando.sql.dialects import POSTGRES

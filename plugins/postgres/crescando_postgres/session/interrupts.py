@@ -1,7 +1,5 @@
 """Cancellation and ``statement_timeout``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any, TypeVar

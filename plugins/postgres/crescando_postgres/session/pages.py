@@ -1,7 +1,5 @@
 """The rows of a result of several pages, which are fetched when a client or a cursor reaches them."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Decode the parameters of a Bind message."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from operator import call

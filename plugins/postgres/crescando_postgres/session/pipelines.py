@@ -3,8 +3,6 @@
 The statements still run in turn, so their results and errors are unaffected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Translates and describes statements, and does so again after a schema change."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import lru_cache, partial

@@ -8,8 +8,6 @@ The unnamed statement is planned for the cached schemas, and only running it rev
 the Describe of its portal is answered after the Execute that follows, which saves a lookup of the schemas.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping

@@ -3,8 +3,6 @@
 PostgreSQL parses a string before it runs any of it, and resolves the names of each statement at its turn.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from crescando.sql.parser.copy import Copy

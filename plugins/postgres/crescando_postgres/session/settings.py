@@ -1,7 +1,5 @@
 """Run-time parameters. A value that would change the meaning of statements is refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """What the system views of sessions read, in addition to the catalog."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 

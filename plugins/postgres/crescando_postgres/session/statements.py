@@ -1,7 +1,5 @@
 """Prepared statements, portals, results and their limits."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from time import time
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The system views and functions whose results come from the server instead of the store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial

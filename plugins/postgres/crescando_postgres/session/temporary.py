@@ -1,7 +1,5 @@
 """The ON COMMIT actions of temporary tables. They follow the commit, since no other session sees the rows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import crescando

@@ -1,7 +1,5 @@
 """The timeouts that end a session, and thereby release its locks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -4,8 +4,6 @@ The store's transaction is opened only when a statement needs it. Until its firs
 transaction therefore runs ordinary queries, which is faster and has the same meaning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple

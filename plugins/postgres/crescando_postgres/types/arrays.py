@@ -1,7 +1,5 @@
 """The binary form of one-dimensional arrays."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

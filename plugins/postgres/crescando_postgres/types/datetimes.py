@@ -1,7 +1,5 @@
 """The text output and the binary forms of dates and timestamps."""
 
-from __future__ import annotations
-
 import datetime as dt
 import struct
 

@@ -1,7 +1,5 @@
 """Convert the values that a client sends to Python values that the store accepts."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

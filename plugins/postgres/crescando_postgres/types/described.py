@@ -1,7 +1,5 @@
 """The binary forms of the types that are encoded from their stored values."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

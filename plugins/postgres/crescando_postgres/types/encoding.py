@@ -3,8 +3,6 @@
 A value need not have the field's type: the store may compute a wider or a narrower one than PostgreSQL.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import struct

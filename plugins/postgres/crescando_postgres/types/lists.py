@@ -1,7 +1,5 @@
 """Encode lists of values without a Python call for each. The results equal those of `encoding`."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterable, Sequence
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The binary form of ``numeric``."""
 
-from __future__ import annotations
-
 import decimal
 import struct
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Build DataRow messages. The general encoders take the results that the compiled kernel declines."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Read results for the encoders. Arrow has no value for the time 24:00, or for the months of an interval."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Applies ``IntervalStyle`` and ``bytea_output`` to results in the text format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any

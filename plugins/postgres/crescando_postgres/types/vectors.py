@@ -1,7 +1,5 @@
 """Encode whole columns with Arrow. The results equal those of `encoding`, which handles the rare cases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

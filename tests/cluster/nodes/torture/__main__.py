@@ -5,8 +5,6 @@ by, three supers and two clients, as processes of their own over mutual TLS and
 behind relays. Each loop prints its seed; ``--seed N --loops 1`` repeats its plan.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

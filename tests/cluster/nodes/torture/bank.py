@@ -4,8 +4,6 @@ Each transfer also inserts a receipt, so the final tables show exactly which tra
 a mark to one row of a further table or, as a large transaction, to most of its rows.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

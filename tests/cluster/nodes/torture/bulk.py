@@ -5,8 +5,6 @@ table tells of which loads it is. What was asked for and did not return is
 unknown, and nothing else is.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -6,8 +6,6 @@ It also runs bank transactions and mirrors, and records what it saw.
 on standard output when it has begun; a line on standard input, or its end, stops it.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import threading

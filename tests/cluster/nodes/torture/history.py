@@ -1,7 +1,5 @@
 """What a client of a torture saw, operation by operation, in a form that passes between processes."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -5,8 +5,6 @@ by message; nothing that a client or an administrator was told is taken for it.
 Clocks are one: all processes ran on one host.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ who is there. A time to the first success is measured only where nothing else
 but the one fault goes on.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -5,8 +5,6 @@ before anything of it leaves the process, so what a killed router had let
 anybody know is there.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import struct

@@ -4,8 +4,6 @@ Rules of the file: a plan says kinds, times and choices, never processes: who is
 hit follows, by the choice, from who is there at that time.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

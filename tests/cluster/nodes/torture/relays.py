@@ -8,8 +8,6 @@ middle of a stream, and neither does a relay: bytes that it swallowed end the
 connection, at the latest when the fault is over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

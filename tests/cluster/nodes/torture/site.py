@@ -4,8 +4,6 @@ Rules of the file: whatever it starts it ends, and it looks whether anything is
 left. Processes are ended by their number.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

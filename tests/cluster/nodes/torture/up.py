@@ -1,7 +1,5 @@
 """Starts a cluster whose nodes are run by some module: ``python -m tests.cluster.nodes.torture.up FILE MODULE``."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

@@ -1,7 +1,5 @@
 """Loads are hidden until one place of the order, and equal to their rows one by one from there on."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Steps of loads one by one: what is refused, what is told, what it takes, and what a move takes along."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Ranges move between engines, and no answer, count or digest tells."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Pinned tables show what they had when they were pinned, whatever happens to them afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

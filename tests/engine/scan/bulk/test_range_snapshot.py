@@ -1,7 +1,5 @@
 """Images share arrays until they must not, and pieces have a size; engines beside leave nothing behind."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 import weakref

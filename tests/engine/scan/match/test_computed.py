@@ -1,7 +1,5 @@
 """Operations that share an expression: it is computed once per block and joined with their constants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

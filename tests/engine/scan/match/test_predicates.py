@@ -5,8 +5,6 @@ case is a new predicate: 250 of them share one batch on one small random table o
 several blocks. And what an operation answers does not depend on what is beside it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

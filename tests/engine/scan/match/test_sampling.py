@@ -1,7 +1,5 @@
 """What a sample says of an access path is what joining its rows would find."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from typing import Any

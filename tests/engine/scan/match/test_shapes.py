@@ -1,7 +1,5 @@
 """Several shapes that compare one column give the same answers in one batch as alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Long answers in pieces: every row once, in the piece where it belongs, and none too large."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

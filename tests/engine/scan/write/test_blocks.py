@@ -1,7 +1,5 @@
 """Large writes, which split their batch and run on blocks, have the same effects as any others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

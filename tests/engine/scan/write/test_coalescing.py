@@ -1,7 +1,5 @@
 """Hot rows run ahead, and end up as if they had gone step by step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

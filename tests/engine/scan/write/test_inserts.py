@@ -1,7 +1,5 @@
 """Rows of several inserts in one batch: how they are put together is nobody's business."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Primary-key operations equal the oracle, whether executed directly or located within a cycle."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Matches that a scan keeps for the replay: as many as there is room for, with the same outcome."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A client's basic reads: to the owners directly, whole, again until answered, never behind its session."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

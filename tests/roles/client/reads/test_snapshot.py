@@ -1,7 +1,5 @@
 """A client's snapshot reads: whole, again until one attempt is answered, never behind its session."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from typing import Any

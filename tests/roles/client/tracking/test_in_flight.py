@@ -1,7 +1,5 @@
 """Coverage: scopes alone prove that an answer is complete."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

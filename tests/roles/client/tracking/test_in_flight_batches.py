@@ -1,7 +1,5 @@
 """The operations of a client, together and one by one: both ways tell the same."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

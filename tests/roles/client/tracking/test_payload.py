@@ -1,7 +1,5 @@
 """Requests packed into submissions: no more than one may hold, whatever it is that takes the room."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Ranges move between storage processes while written and read, and nothing is lost or done twice."""
 
-from __future__ import annotations
-
 import os
 import random
 from functools import partial

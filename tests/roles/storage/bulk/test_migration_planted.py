@@ -1,7 +1,5 @@
 """Faults planted into the copying of ranges, each of which the walks of `test_moves` find."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pinned snapshots at a storage process: taken at their place, kept under a lease, never shown after it."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The loads at one storage process: bytes beside the order, fetched by whoever lacks them, and bounded."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Who shares the next cycle: in order as far as order can be seen, and fair beyond."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Deliveries decode to the same operations as columns and individually; a malformed message fails alone."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 It observes only the public interface and the wire messages, never a core's internal state.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping

@@ -7,8 +7,6 @@ Invariants:
 - Random generators are shared, so they must be stateless.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -4,8 +4,6 @@ Every endpoint is a destination of every message, so each must see the whole log
 numbers are consecutive, and all endpoints have delivered a stable message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

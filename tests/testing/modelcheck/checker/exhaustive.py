@@ -8,8 +8,6 @@ Both orders reach the same state, so merging equal states has the effect of a pa
 addition, each distinct turn of a process is computed only once.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ An exploration checks only safety. Progress is checked from each quiescent state
 one shared clock for a fixed time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

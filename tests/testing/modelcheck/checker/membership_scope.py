@@ -10,8 +10,6 @@ The membership of each instance is derived from the observed votes and the R-alp
 - ``released``: a removed member is dismissed before a new quorum holds all instances that it voted in.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass

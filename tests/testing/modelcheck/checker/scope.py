@@ -4,8 +4,6 @@ Safety properties are stated as facts. It is a violation if one key, such as an 
 is ever assigned two values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

@@ -7,8 +7,6 @@ Invariants:
   Partial delivery needs no separate action: it is the schedule that delivers that part before the reset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ all global states. Local states, messages and sets of facts are interned as inte
 never modified: each turn works on a copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple

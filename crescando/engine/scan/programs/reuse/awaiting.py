@@ -1,7 +1,5 @@
 """Let executions wait for the one that is computing the results of their question."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

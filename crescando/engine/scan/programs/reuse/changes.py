@@ -7,8 +7,6 @@ is new or has changed. Whatever cannot be traced changes all zones. Either state
 Benchmark for the threshold: ``bench-refresh``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

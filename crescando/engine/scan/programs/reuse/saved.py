@@ -1,7 +1,5 @@
 """Copy the groups of a scan out of its frame, and into that of another execution."""
 
-from __future__ import annotations
-
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.distinct import factorise
 from crescando.compute.kernels import program_format as ops

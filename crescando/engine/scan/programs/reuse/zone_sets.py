@@ -1,7 +1,5 @@
 """Sets of the zones of a table's state, as integers with `SEGMENT_ZONES` bits for each segment."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64

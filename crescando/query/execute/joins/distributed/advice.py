@@ -1,7 +1,5 @@
 """The warnings of a join that has copied many rows, with the smallest change of placement that helps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Equivalent trees of a join, which differ in the table that stays in place and in when rows are grouped."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The lines of EXPLAIN for the steps of a distributed join."""
 
-from __future__ import annotations
-
 from crescando.query.execute.joins.distributed.schedule import Schedule
 from crescando.query.execute.joins.distributed.steps import Step
 from crescando.query.execute.moves import size

@@ -1,7 +1,5 @@
 """Prepares the executions of a session's distributed joins: their plan, snapshot and whole copies."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from functools import partial
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ The values also pass down into a subquery or the right input of a left join, who
 surviving partner. They never pass up from there, and never into NOT IN, which depends on all its rows.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Estimates the rows and bytes of the parts of a join, from counts and samples of its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import expm1, prod

@@ -4,8 +4,6 @@ If a copy would exceed `COPY_BYTES`, the join runs in passes. Each keeps one ran
 key, in every step that has that key, and the results of the passes are merged like those of partitions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

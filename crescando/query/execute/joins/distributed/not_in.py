@@ -6,8 +6,6 @@ After:  SELECT id FROM sales, (SELECT count(*) AS n, count(shop) AS n_known FROM
             AND (n = 0 OR (n = n_known AND shop IS NOT NULL))
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -7,8 +7,6 @@ A larger table gets a whole copy once its steps have cost three times as much wi
 random number that changes with the table, shows whether that copy is still valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 

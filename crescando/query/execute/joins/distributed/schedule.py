@@ -5,8 +5,6 @@ Reads and scans are converted to bytes as well, so one figure compares all ways 
 Benchmark for the thresholds: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds the shape of a step: its part of the tree, with copies in place of its inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple

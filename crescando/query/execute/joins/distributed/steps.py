@@ -1,7 +1,5 @@
 """Divides the tree of a join into steps, each of which storage can run where its driving table is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter

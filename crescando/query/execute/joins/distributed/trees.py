@@ -1,7 +1,5 @@
 """Questions about the bound tree of a join."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The rows that describe roles and privileges."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """The rows that describe tables, views and their columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.catalog.constraints import Check, ForeignKey

@@ -1,7 +1,5 @@
 """The rows of ``pg_constraint``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.catalog.constraints import Check, ForeignKey, Unique

@@ -1,7 +1,5 @@
 """The rows that describe databases, schemas and comments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.catalog.names import DATABASE, DATABASE_ENTRY, Namespace

@@ -1,7 +1,5 @@
 """The rows of ``pg_depend``, by which pg_dump orders its output and dbt finds dependent views."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from crescando.catalog.constraints import Check, ForeignKey, Index, Unique, columns_in, expressions_of

@@ -1,7 +1,5 @@
 """The rows that describe indexes, their access methods and their operator classes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

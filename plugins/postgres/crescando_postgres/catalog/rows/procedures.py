@@ -1,7 +1,5 @@
 """The rows that describe functions, operators and casts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.compute.functions.formatting import KEYWORDS

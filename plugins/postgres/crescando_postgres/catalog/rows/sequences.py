@@ -1,7 +1,5 @@
 """The rows that describe sequences."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The rows of ``information_schema``: the store's, and those that need PostgreSQL's types or spelling."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The statistics views. The store counts rows, but not scans, writes or blocks, so those are NULL."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando_postgres.catalog.entries import Entry

@@ -1,7 +1,5 @@
 """The rows that describe types."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crescando.sql.postgres.overloads import PREFERRED

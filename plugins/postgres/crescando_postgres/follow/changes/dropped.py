@@ -4,8 +4,6 @@ The log has no column numbers, and between two readings of the catalog a name ca
 The columns are therefore identified by their count and order. Names and types only confirm the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando_postgres.follow.definitions.publication import Table

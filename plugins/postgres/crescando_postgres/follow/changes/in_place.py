@@ -4,8 +4,6 @@ A record has only digests. The old definition is therefore rebuilt from the stor
 confirms it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from crescando import ColumnDef, TableSchema

@@ -1,7 +1,5 @@
 """Enum labels that were renamed in place. The log has each value under the name that it had when written."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Recognize the new partitions of a stored table whose rows are all in the log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Pass the changes of followed tables to the store, and compare their definitions with the source's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The catalog is ahead of the stream. A table therefore keeps its stored columns u
 position at which the catalog was read, or has reached the first row that lacks the dropped columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

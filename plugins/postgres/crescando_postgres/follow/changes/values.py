@@ -1,7 +1,5 @@
 """Convert the source's text format to Arrow, with the conversion of ``COPY``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache

@@ -6,8 +6,6 @@ setting lists its name. It calls ``pg_replication_slot_advance`` instead, which 
 therefore interrupts the stream.
 """
 
-from __future__ import annotations
-
 import re
 from math import inf
 from time import monotonic

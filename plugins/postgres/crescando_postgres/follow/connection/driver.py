@@ -1,7 +1,5 @@
 """Connections to the source, through psycopg's wrapper of libpq. Every wait for a result can be stopped."""
 
-from __future__ import annotations
-
 import re
 import selectors
 import threading

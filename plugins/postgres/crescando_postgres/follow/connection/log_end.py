@@ -9,8 +9,6 @@ after these events, in this order:
 3. A later keepalive arrives, and with it all earlier messages.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from crescando_postgres.follow.connection.source import Slot

@@ -3,8 +3,6 @@
 Each function takes a whole CopyData message. Values stay bytes, to be converted by column.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks of the source, its replication slot, and the lock that admits one follower."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Set
 from time import monotonic

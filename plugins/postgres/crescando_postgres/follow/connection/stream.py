@@ -1,7 +1,5 @@
 """A replication connection that receives changes and acknowledges positions."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The history of the source's log, which shows whether a failover has lost commits that the store has."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crescando_postgres.follow.connection.driver import Link

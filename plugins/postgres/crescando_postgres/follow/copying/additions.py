@@ -1,7 +1,5 @@
 """Copy the tables that are new to a publication or stalled, while the stream continues for the others."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

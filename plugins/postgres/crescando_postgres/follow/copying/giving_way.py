@@ -1,7 +1,5 @@
 """End a copy's transaction as soon as a session of the source waits for one of its locks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

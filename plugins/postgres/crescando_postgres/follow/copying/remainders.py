@@ -4,8 +4,6 @@ The store copies the rows of the others from its old table, and the log continue
 partition therefore costs the source nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Set
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """One round of new copies and drops, from which a table with a problem is left out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Only the creation of the slot waits for the source's transactions, and it precedes all table locks.
 """
 
-from __future__ import annotations
-
 import secrets
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Unlogged and foreign tables, whose rows are not in the log. A parent arrives without such partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

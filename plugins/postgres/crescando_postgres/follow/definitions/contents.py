@@ -1,7 +1,5 @@
 """Decide which tables the store keeps for a publication."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

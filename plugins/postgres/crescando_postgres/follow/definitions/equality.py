@@ -1,7 +1,5 @@
 """Find the composite and range types whose equal values can have different strings, as 1.0 and 1.00 do."""
 
-from __future__ import annotations
-
 from crescando.sql.postgres.meanings import SPELLED_FREELY
 from crescando.sql.printer import quoted as literal
 

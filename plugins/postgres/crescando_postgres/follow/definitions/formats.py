@@ -1,7 +1,5 @@
 """Read the symbols and names of the source's locale from its own ``to_char``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

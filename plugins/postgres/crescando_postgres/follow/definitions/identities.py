@@ -1,7 +1,5 @@
 """Find the published tables on which PostgreSQL refuses UPDATE and DELETE, for lack of a replica identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -5,8 +5,6 @@ constant, and locks none of them. The literal ``'now'`` is evaluated by that ana
 Enum labels invalidate no statement, so their small catalog is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from crescando_postgres.follow.connection.driver import Link

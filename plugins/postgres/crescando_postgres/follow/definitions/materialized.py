@@ -3,8 +3,6 @@
 One arrives only if all that it reads is published. Otherwise it could reveal what the publication hides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace

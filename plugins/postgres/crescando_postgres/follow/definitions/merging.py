@@ -4,8 +4,6 @@ The log has each change under the OID of its partition. The follower applies it 
 partitions must have that table's columns, and identify their rows as it does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace

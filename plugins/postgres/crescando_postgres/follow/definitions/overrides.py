@@ -4,8 +4,6 @@ The queries lock no user table. Those that a table's DDL can affect run at each 
 ``pg_class`` and ``pg_type``. The results of the others are reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

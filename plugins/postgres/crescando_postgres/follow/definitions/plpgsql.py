@@ -1,7 +1,5 @@
 """Turn a PL/pgSQL body that is one ``RETURN`` into a query."""
 
-from __future__ import annotations
-
 from crescando.errors import StatementError
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan

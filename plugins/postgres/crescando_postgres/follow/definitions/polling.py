@@ -3,8 +3,6 @@
 A poll and its definitions share a snapshot, so the merged result is a state that the source has had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Set
 from math import inf
 from time import monotonic

@@ -1,7 +1,5 @@
 """Read the definitions of the source's functions. Only those with a parsed body need locks on tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

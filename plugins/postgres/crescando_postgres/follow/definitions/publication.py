@@ -4,8 +4,6 @@ The query locks no user table. It therefore avoids ``pg_publication_tables``, ``
 ``pg_get_expr``, which do, and derives the same facts from the catalog's rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

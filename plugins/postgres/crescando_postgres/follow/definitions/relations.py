@@ -3,8 +3,6 @@
 As in `publication`, the query that is polled locks no user table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Literal
 

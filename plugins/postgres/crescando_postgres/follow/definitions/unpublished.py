@@ -1,7 +1,5 @@
 """Find the partitions that a publication lacks, although it has others of the same table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from crescando import TableSchema

@@ -4,8 +4,6 @@ Every change of a catalog removes a row, or writes one with a new ``xmin``. The 
 therefore a sum of hashes over its rows. Built-in and temporary objects are omitted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

@@ -5,8 +5,6 @@ no DDL, so storing the rows of such a transaction would apply only a part of it.
 waits, and those reveal whether it has DDL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from crescando_postgres.follow.connection.driver import Link

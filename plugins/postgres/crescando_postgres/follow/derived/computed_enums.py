@@ -1,7 +1,5 @@
 """Follow the enums that no published column stores, but that a view, generated column or function uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A view stores the bodies of its functions, so it is replaced when one of them ch
 dependencies for a body that is a string; they are found by its names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

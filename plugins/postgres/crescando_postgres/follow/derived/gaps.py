@@ -1,7 +1,5 @@
 """Mark the tables and views whose answers lack rows that their names have on the source."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from math import inf

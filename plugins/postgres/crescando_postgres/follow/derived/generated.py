@@ -1,7 +1,5 @@
 """Compute the generated columns that the source does not publish, in one view for each table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 

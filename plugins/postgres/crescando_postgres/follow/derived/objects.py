@@ -1,7 +1,5 @@
 """Follow the source's functions, views and keys, and list what does not arrive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Set
 
 from msgspec.structs import replace

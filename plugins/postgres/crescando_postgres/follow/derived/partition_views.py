@@ -1,7 +1,5 @@
 """A partition of a stored table is a view of the rows that satisfy its partition constraint."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ A mark is an option of the catalog entry, so it follows a rename and invalidates
 view arrives with it. An existing one is marked before the rows that followed the DDL are stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from crescando.catalog.names import OWNER_RESTRICTED, SECURED

@@ -1,7 +1,5 @@
 """A partitioned table that is not stored as one is a view of the union of its published partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A view is bound under a provisional name, and then replaces its predecessor in o
 partitions share a commit until another view reads one of them.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Check a source's prerequisites, and one of its publications or the one that it could have."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterable, Iterator, Set
 from itertools import chain, count

@@ -1,7 +1,5 @@
 """Find the tables that the source's user cannot read, and write the SQL that grants them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

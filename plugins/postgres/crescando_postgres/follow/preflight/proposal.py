@@ -6,8 +6,6 @@ Invariants:
 - No future table joins by itself, except a partition that inherits a primary key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple

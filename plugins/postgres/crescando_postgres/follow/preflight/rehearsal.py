@@ -1,7 +1,5 @@
 """Find what would not arrive, by following the source's definitions, without rows, into a scratch store."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from contextlib import closing
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The result of a check. It prints as an SQL script, whose comments are the findings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from math import ceil

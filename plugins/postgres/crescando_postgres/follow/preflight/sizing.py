@@ -4,8 +4,6 @@ The source's statistics would not do: they can be missing or old, ignore row fil
 lengths of long values.
 """
 
-from __future__ import annotations
-
 from crescando.catalog.constraints import quoted
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.copying.snapshot import rows_query

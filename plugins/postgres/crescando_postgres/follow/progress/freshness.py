@@ -1,7 +1,5 @@
 """How far the followed tables are behind their sources, for any server of the store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What every server of the store derives from the catalog's record of followed tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The state of a follower, as the main process of a server passes it to the processes that serve sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from time import monotonic

@@ -1,7 +1,5 @@
 """The progress of a follower, which its threads write and any thread reads."""
 
-from __future__ import annotations
-
 import threading
 from math import inf
 from time import monotonic, time

@@ -4,8 +4,6 @@ Only the listed types, expressions and collations are accepted. For any other ke
 refused, and its removal causes a new copy of the table.
 """
 
-from __future__ import annotations
-
 from crescando.catalog.datatypes.collations import collation_named, doubt_about
 from crescando_postgres.follow.definitions.publication import Column, KeyPart, Table
 from crescando_postgres.follow.schema.mapping import Mapper

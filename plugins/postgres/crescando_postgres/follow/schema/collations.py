@@ -1,7 +1,5 @@
 """Name the source's collations for the store, and check on a sample that this host has the same rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crescando.catalog.constraints import quoted

@@ -1,7 +1,5 @@
 """What the catalog shows of a followed table or view as its source has it, without enforcing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

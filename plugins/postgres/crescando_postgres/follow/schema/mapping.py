@@ -1,7 +1,5 @@
 """The store's tables, schemas and types for those of the source."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Set
 
 from msgspec.structs import replace

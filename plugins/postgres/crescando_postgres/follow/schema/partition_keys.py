@@ -1,7 +1,5 @@
 """Choose the partition keys of large tables from the source's foreign keys, indexes and names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import NamedTuple

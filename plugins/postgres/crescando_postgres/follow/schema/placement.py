@@ -1,7 +1,5 @@
 """Decide which followed tables are partitioned, and by which column. The others become reference tables."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The log has no DDL. A table whose definition no longer matches its record is therefore copied again.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Read what gives the source's statements their meaning: the settings of its database, and its domains."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Recognize the followed database in a cluster that pg_upgrade has created, which has another identity."""
 
-from __future__ import annotations
-
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.connection.source import identify
 from crescando_postgres.follow.schema.records import Note
