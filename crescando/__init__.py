@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from crescando.client.table import Table
     from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
+    from crescando.cluster.backups.backup import backup, restore
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
     from crescando.cluster.session.interactive import SerializableTransaction
@@ -95,7 +96,6 @@ if TYPE_CHECKING:
         ReferencePartition,
         TableSchema,
     )
-    from crescando.tools.backups.backup import backup, restore
 
 __version__ = "0.9.0.dev0"
 
@@ -180,7 +180,7 @@ _EXPORTS = {
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
     "catalog.datatypes.intervals": "Interval",
-    "tools.backups.backup": "backup restore",
+    "cluster.backups.backup": "backup restore",
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",
     "files": "export_file load_file",

@@ -1,8 +1,8 @@
-"""The path under which the manual shows `crescando.tools.backups.backup.Backup`."""
+"""The path under which the manual shows `crescando.cluster.backups.backup.Backup`."""
 
 import sys
 
-from crescando.tools.backups import backup
+from crescando.cluster.backups import backup
 
 __path__: list[str] = []
 

@@ -1,1 +1,1 @@
-"""Programs on top of a store: the command line, backups and the demo."""
+"""Programs on top of a store: the command line and the demo."""

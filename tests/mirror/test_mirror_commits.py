@@ -12,6 +12,7 @@ from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
 from crescando.client.transactions.atomic.guarded import guarded_write
 from crescando.client.transactions.buffer.layout import TableLayout
+from crescando.cluster.backups.backup import backup, restore
 from crescando.errors import (
     ClosedError,
     ConstraintError,
@@ -33,7 +34,6 @@ from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
-from crescando.tools.backups.backup import backup, restore
 from tests.mirror.source import INT, STRING, convert, create, stored, table
 from tests.scale import quick_cases, quick_cover, scaled
 

@@ -5,10 +5,10 @@ import random
 import pytest
 
 import crescando
+from crescando.cluster.backups import backup
 from crescando.errors import RefusedError, SqlError, UnknownTableError
 from crescando.query import view_renaming
 from crescando.query.ddl.rendering import create_view_statement
-from crescando.tools.backups import backup
 from tests.scale import full_only, quick_cases, scaled
 from tests.stored_sql import stored_view
 

@@ -9,7 +9,7 @@ _COMPUTE = "columns expressions functions guard kernels regex scalar statement"
 _NESTED = """
     catalog.datatypes client.memory client.transactions cluster.administration cluster.dashboard cluster.nodes
     cluster.session composition.backend composition.durability composition.runtime compute.warming
-    roles.protocol tools.backups tools.cli tools.demo
+    roles.protocol cluster.backups tools.cli tools.demo
 """
 _FORMER = {f"crescando.compute.{each}": f"crescando.engine.{each}" for each in _COMPUTE.split()} | {
     f"crescando.{each}": f"crescando.{each.partition('.')[2]}" for each in _NESTED.split()

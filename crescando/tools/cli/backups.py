@@ -1,6 +1,6 @@
 """The ``backup``, ``restore`` and ``recover`` commands.
 
-The first two copy all tables between a directory and a cluster or embedded store (`tools.backups.backup`).
+The first two copy all tables between a directory and a cluster or embedded store (`cluster.backups.backup`).
 ``recover`` rebuilds a cluster without a data directory from the memory of its storage nodes after it has lost
 its router majority (`cluster.nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
 """
@@ -82,7 +82,7 @@ def _run(args: argparse.Namespace) -> int:
     if is_backup and args.db is not None and is_missing(args.db):
         raise SpecError(f"there is no store at {args.db!r}; check --db")
     if not is_backup:
-        from crescando.tools.backups.backup import open_backup
+        from crescando.cluster.backups.backup import open_backup
 
         open_backup(args.directory)  # Validate before --db creates a store.
     opened = (

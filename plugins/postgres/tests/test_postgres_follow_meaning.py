@@ -14,11 +14,11 @@ from postgres_source_strings import Queries, dashboard_statements, schema, shop
 
 import crescando
 from benchmarks.dashboards.answers import are_same
+from crescando.cluster.backups.backup import backup, restore
 from crescando.errors import StatementError
 from crescando.expressions.expression import call, col
 from crescando.spec import ClusterSpec
 from crescando.sql.postgres import meanings
-from crescando.tools.backups.backup import backup, restore
 from tests.scale import full_only, quick_cases, scaled
 from tests.system import require_collation
 

@@ -16,8 +16,8 @@ from test_postgres_dump import new_database, run
 from test_postgres_two_servers import servers  # noqa: F401
 
 import crescando
+from crescando.cluster.backups.backup import backup, restore
 from crescando.query import usage
-from crescando.tools.backups.backup import backup, restore
 from tests.scale import full_only, quick_cases
 from tests.system import needs
 

@@ -126,7 +126,7 @@ main(arguments)
 """
 
 POINTS = {
-    "backup": ["crescando.tools.backups.parquet", "BackupWriter", "add", "backup", "copy"],
+    "backup": ["crescando.cluster.backups.parquet", "BackupWriter", "add", "backup", "copy"],
     "load": ["crescando", "Load", "commit", "load", "in.csv", "--table=busy"],
     "ddl": [
         "crescando.composition.backend.loop_backend",

@@ -15,11 +15,11 @@ import pyarrow.parquet as pq
 import pytest
 
 import crescando
+from crescando.cluster.backups import backup as backups
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits
-from crescando.tools.backups import backup as backups
 from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample
@@ -186,7 +186,7 @@ def killed(function, n_calls, command, directory, db):
 import os, sys
 from crescando.tools.cli.main import main
 from crescando.client.bulk.load import Load
-from crescando.tools.backups import backup
+from crescando.cluster.backups import backup
 original, calls = {function}, iter(range({n_calls}, -1, -1))
 {function} = lambda *x: original(*x) if next(calls) else os.kill(os.getpid(), {signal.SIGKILL})
 main(sys.argv[1:])

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import crescando
+from crescando.cluster.backups import backup as backups
 from crescando.errors import ConstraintError, SpecError
 from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
-from crescando.tools.backups import backup as backups
 from tests.cluster.nodes.clusters import until
 from tests.composition.durability import sample, shop
 from tests.scale import full_only, quick_cases

@@ -8,13 +8,13 @@ import pytest
 import crescando
 from crescando.catalog.names import DATABASE_ENTRY, Namespace
 from crescando.catalog.namespaces import new_entry
+from crescando.cluster.backups.backup import backup, restore
 from crescando.composition.durability.journal import DiskJournal
 from crescando.errors import ConflictError, RefusedError
 from crescando.roles.storage.scheduler.budget import CycleBudget
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.spec import ClusterSpec
 from crescando.testing.checks import migrations
-from crescando.tools.backups.backup import backup, restore
 from tests.cluster.nodes.clusters import until
 from tests.cluster.test_feeds import Mirror
 from tests.routing.test_tables import Digits

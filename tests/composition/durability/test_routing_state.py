@@ -12,7 +12,7 @@ from crescando.roles.protocol.authorization import UNPRIVILEGED
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
 
-backups = importlib.import_module("crescando.tools.backups.backup")
+backups = importlib.import_module("crescando.cluster.backups.backup")
 
 
 class Vault(BaseConfig, frozen=True):

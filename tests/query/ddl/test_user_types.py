@@ -9,8 +9,8 @@ import pytest
 import crescando
 from crescando import col
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.cluster.backups.backup import backup, restore
 from crescando.errors import CrescandoError, RefusedError
-from crescando.tools.backups.backup import backup, restore
 
 SCHEMA = (
     "CREATE TYPE mood AS ENUM ('sad', 'ok')",

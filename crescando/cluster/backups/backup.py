@@ -29,6 +29,8 @@ from crescando.client.alteration.changes import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.procedures import procedure
+from crescando.cluster.backups.parquet import BackupWriter, portable_column
+from crescando.cluster.backups.routing_state import RoutingRestore, with_routing
 from crescando.cluster.session.store import Session
 from crescando.common.clock import time
 from crescando.common.paths import local_path
@@ -61,8 +63,6 @@ from crescando.roles.protocol.loads import RESTORE_JOB
 from crescando.routing.control import Restore
 from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, Partition, TableSchema
-from crescando.tools.backups.parquet import BackupWriter, portable_column
-from crescando.tools.backups.routing_state import RoutingRestore, with_routing
 from crescando.types import FULL_RING
 
 _FOLDER = f"{generation_path(1)}/backup"
