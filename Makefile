@@ -15,9 +15,9 @@ PYTEST := $(BIN)/python $(PYTEST_ARGS)
 
 # The directories of `make test`, the slowest first, then from the lowest layer up. `make test-rest` runs all others.
 FIRST_TIER := plugins/postgres/tests/smoke $(addprefix tests/,smoke \
-	runtime transport consensus routing protocol catalog memory expressions \
-	engine/columns engine/statement engine/storage engine/scan/match engine/scan/read engine/scan/write \
-	roles durability composition backend administration client/bulk client/data client/execution locking transactions \
+	transport consensus routing catalog client/memory expressions compute/columns compute/statement \
+	engine/storage engine/scan/match engine/scan/read engine/scan/write roles composition cluster/administration \
+	client/bulk client/data client/execution locking client/transactions \
 	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files mirror \
 	testing/conformance)
 

@@ -5,7 +5,7 @@ first serves those that were waiting for it. It then calls a short pause, and ex
 is not, the others continue until that one has finished or fallen silent, and the holder tries again.
 Outside a pause, it does not wait for newcomers, since a pool of short jobs always has some.
 
-No write depends on this agreement, since the successor reports what was logged (`composition.durability.receipts`). It
+No write depends on this agreement, since the successor reports what was logged (`durability.receipts`). It
 spares the work that a restart would end: loads, DDL, snapshots and advisory locks.
 """
 

@@ -1,6 +1,6 @@
 """The stored form of rows in bulk, which checkpoints, range transfers and the chunks of loads share.
 
-It is part of the disk format, so the rules of `composition.durability.format` apply. A `Layout` describes the rows, and
+It is part of the disk format, so the rules of `durability.format` apply. A `Layout` describes the rows, and
 refers to their *buffers* by index. The manual's page on the disk format specifies the buffers' bytes.
 """
 

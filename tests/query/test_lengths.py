@@ -15,7 +15,7 @@ from crescando.query.ddl.rendering import create_table_statement
 from crescando.spec import ClusterSpec
 from tests.composition.durability import lengths
 
-STORES = Path(__file__).parents[1] / "durability" / "stores"
+STORES = Path(__file__).parents[1] / "composition/durability/stores"
 ROWS = [(1, "a", "abcd"), (2, "abc", "ab  "), (3, None, None)]
 
 

@@ -10,6 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 import crescando
+from tests.releases.layout import former_name
 
 PRIVATE = {
     "testing": "Both sides are one test.",
@@ -17,7 +18,7 @@ PRIVATE = {
     "datatypes/json.py": "It parses the user's JSON.",
     "nodes/launch/launcher.py": "It reads the output of its own children.",
 }
-"""The folders and files whose data never passes between releases, with the reasons."""
+"""By `former_name`, the folders and files whose data never passes between releases, with the reasons."""
 
 INDIRECT = {
     ("protocol/codec.py", "union"): "See `wire_unions`.",
@@ -47,13 +48,14 @@ def decoded_types():
     """Return the type of each decoder, by a name such as ``routing:ControlMessage``."""
     package, found = Path(crescando.__file__).parent, {}
     for path in sorted(package.rglob("*.py")):
-        file, code = path.relative_to(package), path.read_text()
+        code, module = path.read_text(), ".".join(path.relative_to(package.parent).with_suffix("").parts)
+        file = Path(*former_name(module).split(".")[1:]).with_suffix(".py")
         if file.parts[0] in PRIVATE or file.as_posix() in PRIVATE or not _MENTION.search(code):
             continue
         for expression in _type_expressions(file, code):
             if (file.as_posix(), expression) in INDIRECT:
                 continue
-            name, kind = f"{file.with_suffix('').parts[0]}:{expression}", _evaluated(file, expression)
+            name, kind = f"{file.with_suffix('').parts[0]}:{expression}", _evaluated(module, file, expression)
             if found.setdefault(name, kind) != kind:
                 raise UnknownDecoderError(f"two decoders of different types are named {name}; rename one")
     return found
@@ -70,8 +72,8 @@ def _type_expressions(file, code):
             yield ast.unparse(given[0]) if given else ""
 
 
-def _evaluated(file, expression):
-    module = import_module(".".join(("crescando", *file.with_suffix("").parts)).removesuffix(".__init__"))
+def _evaluated(name, file, expression):
+    module = import_module(name.removesuffix(".__init__"))
     try:
         return eval(expression, vars(module))
     except NameError, SyntaxError:

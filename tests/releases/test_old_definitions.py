@@ -32,7 +32,7 @@ def test_every_step_has_the_outcome_of_the_release_that_wrote_the_store(tmp_path
 
 @pytest.mark.parametrize("version", [1, 2])
 def test_columns_from_before_sql_keep_their_types(tmp_path, version):
-    fixture = Path(__file__).parents[1] / "durability" / "stores" / f"format-{version}"
+    fixture = Path(__file__).parents[1] / "composition/durability/stores" / f"format-{version}"
     insert = 'INSERT INTO kinds (k, "int8", "timestamp", "decimal(9,2)") VALUES (?, ?, ?, ?)'
     with crescando.open(shutil.copytree(fixture, tmp_path / "db")) as store:
         store.sql(insert, [0, 127, "2024-01-31 10:00+02:00", 0.125])

@@ -1,4 +1,4 @@
-"""The interface between the client API and a running cluster; `crescando.composition.backend` implements it."""
+"""The interface between the client API and a running cluster; `backend` implements it."""
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping, Sequence

@@ -202,7 +202,7 @@ class LockUse:
 
 
 class PrivateTables(Protocol):
-    """The tables of a transaction whose DDL rolls back; see `client.transactions.drafts`. The methods may block."""
+    """The tables of a transaction whose DDL rolls back; see `transactions.drafts`. The methods may block."""
 
     def lock(self, tables: Iterable[TableSchema]) -> dict[str, TableSchema]:
         """Lock these versions until the transaction ends, or raise a refusal that `is_contention`."""

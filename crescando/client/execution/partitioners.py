@@ -1,4 +1,4 @@
-"""Wait for the check of a table's partitioner plug-in against its rows; see `composition.backend.partitioners`."""
+"""Wait for the check of a table's partitioner plug-in against its rows; see `backend.partitioners`."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,6 @@
-"""The child process that the launcher starts for each node: ``python -m crescando.cluster.nodes FILE NAME …``.
+"""The child process that the launcher starts for each node.
+
+Run it as ``python -m crescando.cluster.nodes FILE NAME …``.
 
 It prints a JSON line on standard output when it waits, is ready or has failed. It stops on SIGTERM, and when
 standard input closes, which means that the launcher has exited or is stopping the cluster.

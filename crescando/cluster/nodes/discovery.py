@@ -69,7 +69,7 @@ class Survey:
 
 
 class NodeClient:
-    """Drives a `roles.protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
+    """Drives a `protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
 
     def __init__(self, asker: DiscoveryClient, transport: NetworkTransport, loop: LoopThread) -> None:
         self._asker, self._transport = asker, transport

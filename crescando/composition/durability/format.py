@@ -2,8 +2,8 @@
 
 These types refer to no engine, routing or wire type, so those can change without changing stored data.
 Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a reader for the old one
-and a fixture in ``tests/composition/durability/stores``. Readers skip unknown last fields, so adding one that does not
-affect replay needs neither.
+and a fixture in ``tests/composition/durability/stores``.
+Readers skip unknown last fields, so adding one that does not affect replay needs neither.
 """
 
 from typing import Any

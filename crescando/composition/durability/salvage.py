@@ -1,6 +1,6 @@
 """Recover a cluster without a data directory from the memory of its storage processes.
 
-`cluster.nodes.recovery.participant` makes each process write a checkpoint into memory. A process executes a prefix of
+`nodes.recovery.participant` makes each process write a checkpoint into memory. A process executes a prefix of
 the operations on its ranges, so each range is taken from the replica with the highest position, which has
 every write that any other has.
 """

@@ -1,4 +1,4 @@
-"""Converts between vectors of stored arrays and of their elements. `catalog.datatypes.arrays` has the format."""
+"""Converts between vectors of stored arrays and of their elements. `datatypes.arrays` has the format."""
 
 from typing import Any, NamedTuple
 

@@ -1,4 +1,4 @@
-"""Converts documents to the text form of ``jsonb``, all at once. `catalog.datatypes.json` specifies the results.
+"""Converts documents to the text form of ``jsonb``, all at once. `datatypes.json` specifies the results.
 
 The documents are split into tokens, the fields of each object are sorted, and the tokens are joined again.
 """

@@ -1,7 +1,7 @@
 """Call a `Partitioner` plug-in: convert its arguments and validate its results.
 
 Only clients run partitioners. They send positions along with the rows, so a faulty or missing plug-in cannot
-stop a storage process or give replicas different inputs. `composition.backend.partitioners` detects a changed plug-in by
+stop a storage process or give replicas different inputs. `backend.partitioners` detects a changed plug-in by
 comparing it with the positions that rows store. For engines that cannot sample those, the schema stores a
 *fingerprint*: a hash of the positions of fixed keys.
 """

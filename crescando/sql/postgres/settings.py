@@ -1,8 +1,7 @@
 """The values of settings that embedded sessions and the server have in common."""
 
 import re
-
-import crescando
+from importlib import import_module
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 
@@ -14,7 +13,7 @@ DURATION = re.compile(
 
 def version_string(number: str = SERVER_VERSION) -> str:
     """Return the value of ``version()``."""
-    return f"PostgreSQL {number} (crescando {crescando.__version__})"
+    return f"PostgreSQL {number} (crescando {import_module('crescando').__version__})"
 
 
 def milliseconds(value: str) -> int | None:

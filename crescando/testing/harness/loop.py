@@ -92,7 +92,6 @@ _CLIENT_PACKAGES = (
     "crescando.client.",
     "crescando.query.",
     "crescando.cluster.session.",
-    "crescando.client.transactions.",
 )
 
 

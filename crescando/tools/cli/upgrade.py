@@ -1,4 +1,4 @@
-"""``crescando upgrade`` and ``crescando upgrade finalize``; `cluster.nodes.launch.upgrade` has their steps."""
+"""``crescando upgrade`` and ``crescando upgrade finalize``; `nodes.launch.upgrade` has their steps."""
 
 from __future__ import annotations
 

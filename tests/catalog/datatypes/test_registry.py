@@ -19,15 +19,11 @@ HERE, PACKAGE = Path(__file__).parent, Path(crescando.__file__).parent
 @pytest.mark.slow
 def test_a_new_type_is_one_module(tmp_path):
     copy = tmp_path / "crescando"
-    (copy / "datatypes").mkdir(parents=True)
-    for path in (
-        *PACKAGE.iterdir(),
-        *(PACKAGE / "datatypes").glob("*.py"),
-        PACKAGE / "datatypes" / "temporal",
-    ):
-        if path.name != "datatypes":
+    (types := copy / "catalog" / "datatypes").mkdir(parents=True)
+    for path in (*PACKAGE.iterdir(), *PACKAGE.glob("catalog/*"), *PACKAGE.glob("catalog/datatypes/*")):
+        if path.name not in ("catalog", "datatypes", "__pycache__"):
             (copy / path.relative_to(PACKAGE)).symlink_to(path)
-    (copy / "datatypes" / "examples.py").symlink_to(HERE / "examples.py")
+    (types / "examples.py").symlink_to(HERE / "examples.py")
     # The current directory precedes the installed package.
     program = "import crescando, pytest, sys; sys.exit(pytest.main(sys.argv[1:]))"
     command = [sys.executable, "-c", program, "-q", "-p", "no:cacheprovider", str(HERE / "usage.py")]

@@ -1,4 +1,6 @@
-"""Certificates that live for less than a minute, renewed under load: ``python -m tests.cluster.nodes.rotation``.
+"""Certificates that live for less than a minute, renewed under load.
+
+Run it as ``python -m tests.cluster.nodes.rotation``.
 
 Real processes over mutual TLS. Every file is issued anew every few seconds while
 a client writes and reads; nobody is started again. The run is longer than a

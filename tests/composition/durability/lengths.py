@@ -1,6 +1,7 @@
 """A history with PostgreSQL's string types, whose lengths format 3 stored as checks.
 
-``python -m tests.composition.durability.lengths STORE BACKUP`` writes its fixtures through the PostgreSQL server.
+``python -m tests.composition.durability.lengths STORE BACKUP``
+writes its fixtures through the PostgreSQL server.
 Those of format 3 come from commit 964656b; never regenerate a released one.
 """
 

@@ -1,4 +1,6 @@
-"""A history that uses every stored structure. ``python -m tests.composition.durability.sample DIR`` writes a fixture.
+"""A history that uses every stored structure.
+
+``python -m tests.composition.durability.sample DIR`` writes a fixture.
 
 Released fixtures hold this history: extend it in a new function, and never regenerate one.
 """

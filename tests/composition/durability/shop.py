@@ -1,6 +1,7 @@
 """A history with every catalog feature of format 3.
 
-``python -m tests.composition.durability.shop STORE BACKUP`` writes its fixtures; never regenerate a released one.
+``python -m tests.composition.durability.shop STORE BACKUP``
+writes its fixtures; never regenerate a released one.
 """
 
 import sys

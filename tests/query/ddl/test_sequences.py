@@ -156,7 +156,9 @@ def test_sequences_survive_a_crash_and_a_restore(tmp_path):
 
 
 def test_the_counters_of_a_released_store_are_sequences(tmp_path):
-    shutil.copytree(Path(__file__).parents[2] / "durability" / "stores" / "format-3-catalog", tmp_path / "db")
+    shutil.copytree(
+        Path(__file__).parents[2] / "composition/durability/stores" / "format-3-catalog", tmp_path / "db"
+    )
     with crescando.open(tmp_path / "db") as store:
         store.tables()
         [sequence] = (x for x in sequences_of(store.schemas().values()) if x.options.step == 5)

@@ -1,4 +1,4 @@
-"""Connect a real `LockTable` to the simulated cluster, as `composition.backend.reconnecting` does to a real one."""
+"""Connect a real `LockTable` to the simulated cluster, as `backend.reconnecting` does to a real one."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

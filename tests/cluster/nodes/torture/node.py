@@ -1,4 +1,6 @@
-"""A node whose router writes down what it learns; the launcher runs ``python -m tests.cluster.nodes.torture.node``.
+"""A node whose router writes down what it learns.
+
+The launcher runs ``python -m tests.cluster.nodes.torture.node``.
 
 Everything else is the node that `crescando.cluster.nodes` runs. A batch is in the file
 before anything of it leaves the process, so what a killed router had let

@@ -1,4 +1,7 @@
-"""Starts a cluster whose nodes are run by some module: ``python -m tests.cluster.nodes.torture.up FILE MODULE``."""
+"""Starts a cluster whose nodes are run by some module.
+
+Run it as ``python -m tests.cluster.nodes.torture.up FILE MODULE``.
+"""
 
 import signal
 import sys
