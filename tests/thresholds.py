@@ -52,7 +52,7 @@ LOWERED = {
     "query.locks.cursor": {"KEYS_MAX": 8, "SPARE_ROWS": 16},
     "query.locks.skipping": {"KEYS_MAX": 8, "FEW_ROWS": 2},
     "query.rewrite.flattening": {"_NODES_MAX": 32},
-    "transactions.write_paths": {"OWN_ROWS": 4, "LOOKUP_ROWS": 8},
+    "client.transactions.write_paths": {"OWN_ROWS": 4, "LOOKUP_ROWS": 8},
     "query.writes.quantified": {"_BRANCHES_MAX": 2},
     "engine.scan.executors": {"PROGRAM_ROWS_MIN": 2},
     "engine.scan.joins.translations": {"STRINGS_MIN": 2},
@@ -60,7 +60,7 @@ LOWERED = {
     "engine.scan.programs.filters": {"IMPLIED_ROWS_MIN": 2, "KEY_TESTED_ROWS_MIN": 2, "_SAMPLED_ROWS_MIN": 2},
     "engine.scan.programs.routes": {"RESTRICTED_ROWS_MIN": 2, "REFRESHED_ROWS_MAX": 8, "SCAN_COST": 10},
     "engine.scan.programs.rows": {"_RANKED_ROWS_MIN": 2},
-    "engine.columns.dictionary": {"RANKED_MAX": 4},
+    "compute.columns.dictionary": {"RANKED_MAX": 4},
     "engine.scan.read.rowset": {"_SORTED_ROWS_MAX": 2},
     "engine.scan.read.slots": {"MANY_STRINGS": 4},
     "engine.scan.programs.groups": {"CAPPED_BYTES": 256},
@@ -86,12 +86,7 @@ LOWERED = {
 @cache
 def _assignments():
     """Return each module that defines or imports a threshold, with its name and its low value."""
-    import_all(
-        *(
-            f"crescando.{each}."
-            for each in ("query", "client", "transactions", "engine.scan", "engine.storage")
-        )
-    )
+    import_all(*(f"crescando.{each}." for each in ("query", "client", "engine.scan", "engine.storage")))
     found = []
     for path, values in LOWERED.items():
         owner = pkgutil.resolve_name(f"crescando.{path}")

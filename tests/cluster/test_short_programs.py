@@ -68,11 +68,11 @@ def test_one_query_imports_no_other_feature(tmp_path):
         "query.ddl",
         "query.writes",
         "query.cut.plan",
-        "transactions.dispatcher",
-        "warming.linking",
-        "nodes",
+        "client.transactions.dispatcher",
+        "compute.warming.linking",
+        "cluster.nodes",
     )
-    features += ("engine.functions.built_in", "engine.functions.strings")
+    features += ("compute.functions.built_in", "compute.functions.strings")
     assert "crescando.query.executor" in modules
     assert not modules & {*libraries, *(f"crescando.{each}" for each in features)}
 

@@ -243,7 +243,7 @@ class Hosts:
 
     def running(self, installation):
         """Return the hosts whose nodes were all started from an installation's files."""
-        package = os.fsencode(installation.source.resolve() / "crescando" / "runtime")
+        package = os.fsencode(installation.source.resolve() / "crescando")
 
         def runs_it(address):
             commands = [Path(f"/proc/{pid}/cmdline").read_bytes() for pid in self.pids(address).values()]

@@ -13,14 +13,14 @@ CATALOG = (
     "source_refusals user_types"
 )
 DEFINITIONS = "errors schema spec"
-SERVICES = (
-    "client.data.arrow client.data.printing client.futures.workers cluster.service_monitor mirror "
-    "client.data.room client.execution.outages cluster.embedded memory.host_memory memory.pool "
-    "nodes.server.systemd query.usage runtime.interpreter transactions.locks.load_locks "
-    "client.locks.listing client.locks.table locking.messages locking.queues types "
-    "client.execution.copied_rows client.execution.sql_types warming common.logs "
-    "certificates cluster.served client.locks.questions common.text client.futures.waiting"
-)
+SERVICES = """
+    certificates mirror types common.logs common.text compute.warming locking.messages locking.queues
+    client.data.arrow client.data.printing client.data.room client.futures.waiting client.futures.workers
+    client.execution.copied_rows client.execution.outages client.execution.sql_types
+    client.locks.listing client.locks.questions client.locks.table client.transactions.locks.load_locks
+    client.memory.host_memory client.memory.pool query.usage composition.runtime.interpreter
+    cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor
+"""
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
 FRONT_END = ("crescando.sql.", "crescando.catalog.datatypes.", "crescando.compute.functions.")
