@@ -6,9 +6,9 @@ its `state`. What is new, or too large for one commit, goes to hidden `copies` f
 """
 
 from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
-from crescando.mirror.comparison import PinnedMirror, row_counts
+from crescando.mirror.comparison import PinnedMirror
 from crescando.mirror.copies import HiddenCopy
-from crescando.mirror.entries import ArrivingView, Described, define_view
+from crescando.mirror.entries import ArrivingView, Described
 from crescando.mirror.sink import Mirror
 from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirror_times, mirrors
 
@@ -23,10 +23,8 @@ __all__ = [
     "RawRow",
     "State",
     "SupersededError",
-    "define_view",
     "end_mirror",
     "is_copying",
     "mirror_times",
     "mirrors",
-    "row_counts",
 ]

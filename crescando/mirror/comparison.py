@@ -1,13 +1,11 @@
 """Compare followed tables with those of another store, by the hashes of their rows."""
 
-from collections.abc import Collection
 from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
 from crescando.catalog.names import MIRROR_ENTRY
-from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import table_of
 from crescando.client.transactions.buffer.layout import condition, conjunction, layout_of
 from crescando.cluster.session.store import Session
@@ -29,14 +27,6 @@ class Difference(NamedTuple):
 
     n_missing: int
     n_extra: int
-
-
-def row_counts(store: Session, tables: Collection[str]) -> dict[str, int]:
-    """Return the numbers of stored rows, even of tables whose queries are refused."""
-    if not tables:
-        return {}
-    with SchemaChange(store._dispatcher, None, "the count of rows").pin(list(tables)) as pinned:
-        return {name: n_rows for name, (n_rows, _) in pinned.sizes().items()}
 
 
 class PinnedMirror:

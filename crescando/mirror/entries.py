@@ -33,7 +33,6 @@ from crescando.catalog.sources import Gap, gap_of, with_gap, with_option
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
-from crescando.cluster.session.store import Session
 from crescando.errors import Refused, RefusedError
 from crescando.mirror.definitions import broken_views, is_expendable, redefinition
 from crescando.mirror.link import Link
@@ -66,11 +65,6 @@ class Described(NamedTuple):
         old = table_of(catalog, self.name)
         options = tuple({**dict(old.options), SOURCE_DESCRIPTION: self.description}.items())
         return replace(old, options=options, primary_key_name=self.key_name, constraints=self.constraints)
-
-
-def define_view(session: Session, statement: str) -> TableSchema:
-    """Return the entry that a CREATE VIEW would add in a session."""
-    return session._executors.sql().define_view(statement)
 
 
 class ArrivingView(NamedTuple):

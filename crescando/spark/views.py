@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 def view_of_query(session: Session, query: str) -> TableSchema:
     """Return the entry of a view of a query, with a name that the session's catalog lacks."""
     # Most reads need no SQL planner.
-    from crescando.mirror import define_view
+    from crescando.cluster.session.inspection import define_view
     from crescando.query.postgres.quotes import requoted
     from crescando.sql.postgres.statements import Statement
 

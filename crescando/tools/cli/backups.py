@@ -47,7 +47,7 @@ def register(commands: Any) -> None:
 def _recover(args: argparse.Namespace) -> int:
     from crescando.cluster.nodes.credentials import client_credentials
     from crescando.cluster.nodes.recovery.coordinator import recover
-    from crescando.mirror import row_counts
+    from crescando.cluster.session.inspection import row_counts
 
     file, folder = find_file(args.file)
     with chdir(folder):

@@ -19,7 +19,7 @@ SERVICES = """
     client.execution.copied_rows client.execution.outages client.execution.sql_types
     client.locks.listing client.locks.questions client.locks.table client.transactions.locks.load_locks
     client.memory.host_memory client.memory.pool query.usage composition.runtime.interpreter
-    cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor
+    cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor cluster.session.inspection
 """
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}

@@ -13,7 +13,8 @@ from functools import partial
 from time import monotonic
 
 import crescando
-from crescando.mirror import Mirror, PinnedMirror, mirrors, row_counts
+from crescando.cluster.session.inspection import row_counts
+from crescando.mirror import Mirror, PinnedMirror, mirrors
 from crescando_postgres.follow.changes.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.changes.turns import Turns
 from crescando_postgres.follow.changes.values import UnfitValueError, convert_changed

@@ -27,9 +27,10 @@ from crescando.catalog.sources import (
     generated_view,
     with_option,
 )
+from crescando.cluster.session.inspection import define_view
 from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, RefusedError, StatementError
-from crescando.mirror import ArrivingView, Mirror, define_view
+from crescando.mirror import ArrivingView, Mirror
 from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
