@@ -13,15 +13,16 @@ INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK
 PYTEST_ARGS := -m pytest -q -n 2 --dist loadgroup --durations=12
 PYTEST := $(BIN)/python $(PYTEST_ARGS)
 
-# The directories of `make test`, the slowest first, then from the lowest layer up. `make test-rest` runs all others.
+SERVER_TESTS = $(patsubst %,plugins/postgres/tests/test_postgres_%.py,$(1))
+
+# The paths of `make test`, the slowest first, then from the lowest layer up. `make test-rest` runs all others.
 FIRST_TIER := plugins/postgres/tests/smoke $(addprefix tests/,smoke \
 	transport consensus routing catalog client/memory expressions compute/columns compute/statement \
 	engine/storage engine/scan/match engine/scan/read engine/scan/write roles composition cluster/administration \
 	client/bulk client/data client/execution locking client/transactions \
-	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files mirror \
-	testing/conformance)
+	query/logical query/typer query/cut query/plans query/writes query/postgres dbapi files \
+	testing/conformance) $(call SERVER_TESTS,mirror_changes mirror_commits)
 
-SERVER_TESTS = $(patsubst %,plugins/postgres/tests/test_postgres_%.py,$(1))
 SQL_SAMPLE := tests/query/test_composed.py tests/query/test_joined_writes.py tests/query/execute/analytic/test_analytic.py \
 	$(call SERVER_TESTS,query_forms remainders reporting_forms)
 SQL_TESTS := tests/query tests/sql $(call SERVER_TESTS,binder correlated_keys cut dialect edge_values effects evaluation everyday \

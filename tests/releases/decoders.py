@@ -7,6 +7,7 @@ A decoder's type is evaluated in the namespace of its module. If that is impossi
 import ast
 import re
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import crescando
@@ -46,9 +47,8 @@ class UnknownDecoderError(Exception):
 
 def decoded_types():
     """Return the type of each decoder, by a name such as ``routing:ControlMessage``."""
-    package, found = Path(crescando.__file__).parent, {}
-    for path in sorted(package.rglob("*.py")):
-        code, module = path.read_text(), ".".join(path.relative_to(package.parent).with_suffix("").parts)
+    found = {}
+    for module, code in _sources():
         file = Path(*former_name(module).split(".")[1:]).with_suffix(".py")
         if file.parts[0] in PRIVATE or file.as_posix() in PRIVATE or not _MENTION.search(code):
             continue
@@ -59,6 +59,16 @@ def decoded_types():
             if found.setdefault(name, kind) != kind:
                 raise UnknownDecoderError(f"two decoders of different types are named {name}; rename one")
     return found
+
+
+def _sources():
+    """Yield the name and text of each module, including the follower's `mirror`, which stores state."""
+    packages = {"crescando": Path(crescando.__file__).parent}
+    if not (packages["crescando"] / "mirror" / "state.py").exists():  # The previous release has it here.
+        packages["crescando_postgres.mirror"] = Path(find_spec("crescando_postgres.mirror").origin).parent
+    for name, folder in packages.items():
+        for path in sorted(folder.rglob("*.py")):
+            yield ".".join([name, *path.relative_to(folder).with_suffix("").parts]), path.read_text()
 
 
 def _type_expressions(file, code):

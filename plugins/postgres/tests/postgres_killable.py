@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from crescando_postgres import __main__ as command
 from crescando_postgres import service
 from crescando_postgres.follow.connection import pgoutput, stream
+from crescando_postgres.mirror import Mirror
 
 from crescando.composition.durability import catalog, recovery
 from crescando.composition.durability.journal import DiskJournal
-from crescando.mirror import Mirror
 from tests.cluster.nodes.clusters import PATIENCE_S
 
 PRELOADED = [

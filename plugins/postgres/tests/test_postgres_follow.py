@@ -11,10 +11,10 @@ from crescando_postgres.follow import Follower, FollowError, replication, unfoll
 from crescando_postgres.follow.changes.values import convert
 from crescando_postgres.follow.connection.source import position_of
 from crescando_postgres.follow.copying import snapshot
+from crescando_postgres.mirror import Mirror
 from postgres_pair import TABLES, WAIT_S, rows
 
 import crescando
-from crescando.mirror import Mirror
 from crescando.spec import ClusterSpec
 from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import pytest
 from crescando_postgres.follow import replication
+from crescando_postgres.mirror import Mirror
+from crescando_postgres.mirror.entries import Entries
 from postgres_pair import PARTED, served
 
-from crescando.mirror import Mirror
-from crescando.mirror.entries import Entries
 from tests.scale import full_only, quick_cases
 
 NAMES = "a", "b", "z"

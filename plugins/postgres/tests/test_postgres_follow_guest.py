@@ -12,11 +12,11 @@ import pytest
 from crescando_postgres.follow import Follower
 from crescando_postgres.follow.connection import acknowledgments
 from crescando_postgres.follow.copying import snapshot
+from crescando_postgres.mirror import end_mirror
 from postgres_failover import Site
 from postgres_pair import TABLES, WAIT_S, served
 
 import crescando
-from crescando.mirror import end_mirror
 from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 

@@ -12,10 +12,10 @@ from crescando_postgres.follow import Follower, FollowError, verify
 from crescando_postgres.follow.changes.values import convert
 from crescando_postgres.follow.connection.driver import Address, Link
 from crescando_postgres.follow.definitions.contents import describe
+from crescando_postgres.mirror import Mirror
 from postgres_killable import serving
 from postgres_pair import PARTED, TABLES, WAIT_S, rows, served, warnings_of
 
-from crescando.mirror import Mirror
 from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases
 

@@ -9,12 +9,12 @@ from crescando_postgres.follow import Follower, FollowError, replication
 from crescando_postgres.follow.connection import driver
 from crescando_postgres.follow.connection.timelines import UNKNOWN, has_forked
 from crescando_postgres.follow.definitions import polling
+from crescando_postgres.mirror import link
 from postgres_failover import Site
 from postgres_pair import TABLES, UNMERGED, WAIT_S, Sessions, rows, served, warnings_of
 
 import crescando
 from crescando.errors import StatementError
-from crescando.mirror import link
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.cluster.nodes.clusters import until
 from tests.scale import full_only, quick_cases

@@ -7,13 +7,13 @@ import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import FollowError, follower, replication, verify
 from crescando_postgres.follow.schema import placement
+from crescando_postgres.mirror import Mirror
 from postgres_nested_queries import followed_differences
 from postgres_pair import Pair, rows, warnings_of
 
 import crescando
 from crescando.client.execution import placement_advice
 from crescando.errors import ConstraintError
-from crescando.mirror import Mirror
 from crescando.query.execute.joins.distributed import advice
 from tests.scale import full_only, scaled
 

@@ -4,12 +4,12 @@ import psycopg
 import pytest
 from crescando_postgres import ServerThread
 from crescando_postgres.follow import Follower, FollowError, unfollow
+from crescando_postgres.mirror import Mirror
 from msgspec.structs import replace
 from postgres_pair import PARTED, UNMERGED, Sessions, served
 
 import crescando
 from crescando.catalog.source_objects import objects_of
-from crescando.mirror import Mirror
 
 PAY = """
     CREATE TABLE pay (id int PRIMARY KEY, who text, amount int,

@@ -3,9 +3,9 @@
 import psycopg
 import pytest
 from crescando_postgres import ServerThread
+from crescando_postgres.mirror import Mirror
 
 import crescando
-from crescando.mirror import Mirror
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 

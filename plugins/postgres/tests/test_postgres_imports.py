@@ -14,16 +14,21 @@ CATALOG = (
 )
 DEFINITIONS = "errors schema spec"
 SERVICES = """
-    certificates mirror types common.logs common.text compute.warming locking.messages locking.queues
+    certificates types common.logs common.text compute.warming locking.messages locking.queues
     client.data.arrow client.data.printing client.data.room client.futures.waiting client.futures.workers
     client.execution.copied_rows client.execution.outages client.execution.sql_types
     client.locks.listing client.locks.questions client.locks.table client.transactions.locks.load_locks
     client.memory.host_memory client.memory.pool query.usage composition.runtime.interpreter
-    cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor cluster.session.inspection
+    cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor
+    cluster.session.inspection
 """
 PUBLIC_MODULES = {f"crescando.{name}" for name in f"{DEFINITIONS} {SERVICES}".split()}
 PUBLIC_MODULES |= {f"crescando.catalog.{name}" for name in CATALOG.split()}
 FRONT_END = ("crescando.sql.", "crescando.catalog.datatypes.", "crescando.compute.functions.")
+
+MIRROR_PACKAGES = "catalog client cluster.session common compute expressions query.ddl roles.protocol"
+FOR_MIRROR = tuple(f"crescando.{name}." for name in MIRROR_PACKAGES.split())
+"""`mirror` builds its own commits, so it may also use the internals of the client."""
 
 
 def is_public(name):
@@ -49,9 +54,11 @@ def private_names(source):
 
 
 def test_every_module_imports_only_public_names():
-    paths = sorted(Path(crescando_postgres.__file__).parent.rglob("*.py"))
+    package = Path(crescando_postgres.__file__).parent
 
-    found = {str(path): private_names(path.read_text(encoding="utf-8")) for path in paths}
+    found = {path: private_names(path.read_text(encoding="utf-8")) for path in sorted(package.rglob("*.py"))}
+    for path in package.glob("mirror/*.py"):
+        found[path] = [name for name in found[path] if not name.startswith(FOR_MIRROR)]
 
     assert found
     assert {path: names for path, names in found.items() if names} == {}

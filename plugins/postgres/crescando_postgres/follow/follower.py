@@ -14,7 +14,6 @@ import crescando
 from crescando.catalog.names import RESTORED, SOURCE_VIEW
 from crescando.common.logs import get_logger
 from crescando.errors import MemoryFullError
-from crescando.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 from crescando_postgres.follow.changes.tables import COPY_WAIT_S, OutdatedError, TableError
 from crescando_postgres.follow.changes.turns import Turns
 from crescando_postgres.follow.changes.values import convert_changed
@@ -44,6 +43,7 @@ from crescando_postgres.follow.schema.records import Note
 from crescando_postgres.follow.schema.source_settings import read_settings
 from crescando_postgres.follow.schema.upgrades import is_upgrade_of
 from crescando_postgres.follow.status import Status, running
+from crescando_postgres.mirror import DivergedError, Mirror, end_mirror, mirror_times, mirrors
 
 _log = get_logger(__name__)
 

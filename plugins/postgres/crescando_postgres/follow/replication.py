@@ -19,7 +19,6 @@ from crescando.catalog.names import SUSPENDED
 from crescando.cluster.embedded import Cluster
 from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, MemoryFullError, StatementError
-from crescando.mirror import Mirror
 from crescando_postgres.follow.changes.labels import enums_of, has_reused_name
 from crescando_postgres.follow.changes.partitions import empty_beginnings
 from crescando_postgres.follow.changes.tables import COPY_WAIT_S, OutdatedError, TableError, Tables
@@ -59,6 +58,7 @@ from crescando_postgres.follow.schema.partition_keys import read_keys
 from crescando_postgres.follow.schema.placement import read_sizes, small_families
 from crescando_postgres.follow.schema.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.mirror import Mirror
 
 _log = get_logger(__name__)
 

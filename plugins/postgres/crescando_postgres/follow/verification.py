@@ -14,7 +14,6 @@ from time import monotonic
 
 import crescando
 from crescando.cluster.session.inspection import row_counts
-from crescando.mirror import Mirror, PinnedMirror, mirrors
 from crescando_postgres.follow.changes.tables import OutdatedError, TableError, Tables
 from crescando_postgres.follow.changes.turns import Turns
 from crescando_postgres.follow.changes.values import UnfitValueError, convert_changed
@@ -34,6 +33,7 @@ from crescando_postgres.follow.problems import FollowError, TransientError
 from crescando_postgres.follow.progress.tracker import Tracker
 from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.schema.records import Note
+from crescando_postgres.mirror import Mirror, PinnedMirror, mirrors
 
 BATCH_ROWS = 1 << 22
 """Tables share a snapshot and the scratch store up to this many rows. A larger one is compared alone."""

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from crescando import ColumnDef, TableSchema
 from crescando.catalog.names import COLLATION, Namespace
 from crescando.errors import RefusedError
-from crescando.mirror import UNCHANGED, Mirror
 from crescando.schema import dependent_views
 from crescando_postgres.follow.changes.dropped import logged_numbers
 from crescando_postgres.follow.changes.in_place import as_published, redefined, renamed
@@ -21,6 +20,7 @@ from crescando_postgres.follow.definitions.publication import Enum, Table
 from crescando_postgres.follow.progress.memory_claims import DISPLACED
 from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.schema.records import Dropped, Note, Record
+from crescando_postgres.mirror import UNCHANGED, Mirror
 
 COPY_WAIT_S = 1
 """How long a new copy first waits for a transaction of the source before it is postponed."""

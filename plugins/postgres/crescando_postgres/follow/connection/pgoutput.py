@@ -6,7 +6,7 @@ Each function takes a whole CopyData message. Values stay bytes, to be converted
 import struct
 from typing import Any, NamedTuple
 
-from crescando.mirror import UNCHANGED
+from crescando_postgres.mirror import UNCHANGED
 
 KEEPALIVE, BEGIN, COMMIT, RELATION, TYPE, INSERT, UPDATE, DELETE, TRUNCATE = b"kBCRYIUDT"
 _NEW, _TEXT, _NULL, _FULL = b"Ntnf"

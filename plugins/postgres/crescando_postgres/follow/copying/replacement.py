@@ -6,12 +6,12 @@ from typing import NamedTuple
 from crescando import TableSchema
 from crescando.catalog.names import RESTORED
 from crescando.errors import StatementError
-from crescando.mirror import HiddenCopy, Mirror
 from crescando_postgres.follow.copying.remainders import Remainder
 from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.derived.views import awaited_version, oid_of
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.schema.mapping import Mapper
+from crescando_postgres.mirror import HiddenCopy, Mirror
 
 _AWAITED = "its partitioning has changed, and its new definition has yet to arrive"
 

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 import crescando
 from crescando.catalog.constraints import quoted
 from crescando.errors import CrescandoError, MemoryFullError, PostgresError
-from crescando.mirror import HiddenCopy
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.copy.incoming import BLOCK_BYTES
 from crescando_postgres.copy.splitting import splitter
@@ -36,6 +35,7 @@ from crescando_postgres.follow.problems import (
     is_refusal,
 )
 from crescando_postgres.follow.progress.tracker import Tracker, explained
+from crescando_postgres.mirror import HiddenCopy
 
 _CHANGED = "a table was altered or truncated as its copy began; the copy restarts"
 

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from crescando.catalog.user_types import LABELS_MAX
 from crescando.errors import RefusedError, StatementError
-from crescando.mirror import Mirror
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.publication import Enum, Table
 from crescando_postgres.follow.definitions.relations import Relation
 from crescando_postgres.follow.problems import FollowError
 from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.schema.records import digest
+from crescando_postgres.mirror import Mirror
 
 # A function counts as relation 0. Before version 15, a generated column has its expression's dependencies.
 _QUERY = """

@@ -17,7 +17,6 @@ from crescando.catalog.source_functions import SourceFunction
 from crescando.catalog.source_objects import SourceObjects
 from crescando.common.logs import get_logger
 from crescando.errors import PostgresError
-from crescando.mirror import Mirror
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.source_bodies import OmittedFunctionError, parse_body, parse_default
 from crescando.sql.postgres.source_citext import citext_schemas
@@ -32,6 +31,7 @@ from crescando_postgres.follow.definitions.procedures import Procedures
 from crescando_postgres.follow.definitions.relations import Relation
 from crescando_postgres.follow.schema.records import digest
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.mirror import Mirror
 
 _log = get_logger(__name__)
 

@@ -9,9 +9,9 @@ from crescando import Session
 from crescando.catalog.names import GENERATED_VIEW
 from crescando.catalog.sources import Gap, gap_of
 from crescando.errors import RefusedError
-from crescando.mirror import Mirror
 from crescando_postgres.follow.definitions.publication import Table
 from crescando_postgres.follow.definitions.relations import Relation, leaves
+from crescando_postgres.mirror import Mirror
 
 _MIGRATING = "is behind its source until its new definition is applied"
 

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from crescando import Session, TableSchema
 from crescando.catalog.constraints import Action, Constraint, ForeignKey, Unique
 from crescando.catalog.sources import generated_view
-from crescando.mirror import Described, Mirror
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.definitions.overrides import omitted_overrides, read_objects, read_uses
 from crescando_postgres.follow.definitions.publication import Table
@@ -20,6 +19,7 @@ from crescando_postgres.follow.derived.views import Followed, Views, oid_of
 from crescando_postgres.follow.schema.description import Description
 from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.mirror import Described, Mirror
 
 _ACTIONS: dict[str, Action] = {
     "a": "no action",

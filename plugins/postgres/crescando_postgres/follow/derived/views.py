@@ -30,7 +30,6 @@ from crescando.catalog.sources import (
 from crescando.cluster.session.inspection import define_view
 from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError, RefusedError, StatementError
-from crescando.mirror import ArrivingView, Mirror
 from crescando.schema import dependent_views
 from crescando.sql.printer import quoted as literal
 from crescando_postgres.follow.connection.driver import Link
@@ -46,6 +45,7 @@ from crescando_postgres.follow.progress.gate import ignored_settings
 from crescando_postgres.follow.schema.collations import Collations
 from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.records import digest
+from crescando_postgres.mirror import ArrivingView, Mirror
 
 _log = get_logger(__name__)
 

@@ -5,7 +5,6 @@ from contextlib import closing
 from typing import NamedTuple
 
 import crescando
-from crescando.mirror import Mirror
 from crescando_postgres.follow.changes.values import convert_changed
 from crescando_postgres.follow.connection.driver import Link
 from crescando_postgres.follow.copying.replacement import Replacement
@@ -19,6 +18,7 @@ from crescando_postgres.follow.schema.mapping import Mapper
 from crescando_postgres.follow.schema.records import Note
 from crescando_postgres.follow.schema.source_settings import read_settings, zone_doubts
 from crescando_postgres.follow.status import Omission
+from crescando_postgres.mirror import Mirror
 
 _NAME = "check"
 

@@ -8,11 +8,11 @@ from time import monotonic, time
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.mirror import mirror_times
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress.relay import received
 from crescando_postgres.follow.progress.tracker import active
 from crescando_postgres.follow.status import Status, statuses
+from crescando_postgres.mirror import mirror_times
 
 MAX_LAG = "crescando.max_lag"
 """The setting that bounds the lag of the tables that a statement reads; 0 means no bound."""

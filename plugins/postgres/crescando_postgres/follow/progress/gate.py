@@ -7,7 +7,6 @@ from time import time
 from typing import NamedTuple
 
 import crescando
-from crescando import mirror
 from crescando.catalog.datatypes.temporal.datetime_strings import date_order
 from crescando.catalog.names import DATABASE
 from crescando.catalog.sources import (
@@ -20,6 +19,7 @@ from crescando.catalog.sources import (
 )
 from crescando.schema import sources_of
 from crescando.sql.postgres.source_settings import ASSUMED, LOCALES
+from crescando_postgres import mirror
 from crescando_postgres.errors import PgError
 from crescando_postgres.follow.progress import relay, tracker
 from crescando_postgres.follow.progress.freshness import HINT, MAX_LAG

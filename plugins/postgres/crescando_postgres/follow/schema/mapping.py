@@ -21,7 +21,6 @@ from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, Ga
 from crescando.catalog.user_types import LABELS_MAX, TYPE_ENTRY, EnumType
 from crescando.common.logs import get_logger
 from crescando.errors import CrescandoError
-from crescando.mirror import Mirror
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.meanings import FOREIGN_MONEY, MONEY
 from crescando.sql.postgres.reader import column_type_of
@@ -33,6 +32,7 @@ from crescando_postgres.follow.problems import FollowError, is_refusal
 from crescando_postgres.follow.schema.collations import Collations
 from crescando_postgres.follow.schema.description import PARTITIONED
 from crescando_postgres.follow.schema.placement import Advice
+from crescando_postgres.mirror import Mirror
 
 _log = get_logger(__name__)
 

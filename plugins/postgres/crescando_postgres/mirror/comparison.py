@@ -12,11 +12,11 @@ from crescando.cluster.session.store import Session
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.statement.shape import Apply, Kind, Parameter, Projection
 from crescando.errors import RefusedError
-from crescando.mirror.link import Link
-from crescando.mirror.state import state_of
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.types import FULL_RING
+from crescando_postgres.mirror.link import Link
+from crescando_postgres.mirror.state import state_of
 
 PART_ROWS = 1 << 21
 """About this many hashes of each side are in memory at a time."""

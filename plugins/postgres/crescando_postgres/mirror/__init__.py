@@ -5,12 +5,19 @@ its `state`. What is new, or too large for one commit, goes to hidden `copies` f
 `entries`, which are committed apart from the rows, as are renamed `labels`.
 """
 
-from crescando.mirror.changes import UNCHANGED, DivergedError, RawRow
-from crescando.mirror.comparison import PinnedMirror
-from crescando.mirror.copies import HiddenCopy
-from crescando.mirror.entries import ArrivingView, Described
-from crescando.mirror.sink import Mirror
-from crescando.mirror.state import State, SupersededError, end_mirror, is_copying, mirror_times, mirrors
+from crescando_postgres.mirror.changes import UNCHANGED, DivergedError, RawRow
+from crescando_postgres.mirror.comparison import PinnedMirror
+from crescando_postgres.mirror.copies import HiddenCopy
+from crescando_postgres.mirror.entries import ArrivingView, Described
+from crescando_postgres.mirror.sink import Mirror
+from crescando_postgres.mirror.state import (
+    State,
+    SupersededError,
+    end_mirror,
+    is_copying,
+    mirror_times,
+    mirrors,
+)
 
 __all__ = [
     "UNCHANGED",

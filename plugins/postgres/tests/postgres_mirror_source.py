@@ -4,8 +4,9 @@ import random
 from collections import Counter
 from typing import Any
 
+from crescando_postgres.mirror import UNCHANGED, Mirror, RawRow
+
 from crescando import Session, Table
-from crescando.mirror import UNCHANGED, Mirror, RawRow
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 INT, FLOAT, STRING = DataType.INT32, DataType.FLOAT64, DataType.STRING

@@ -34,13 +34,13 @@ from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.locks import table_of
 from crescando.errors import Refused, RefusedError
-from crescando.mirror.definitions import broken_views, is_expendable, redefinition
-from crescando.mirror.link import Link
-from crescando.mirror.state import State, StateRow
-from crescando.mirror.successors import former_sources, reunited
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema, sources_of
+from crescando_postgres.mirror.definitions import broken_views, is_expendable, redefinition
+from crescando_postgres.mirror.link import Link
+from crescando_postgres.mirror.state import State, StateRow
+from crescando_postgres.mirror.successors import former_sources, reunited
 
 
 class Change(NamedTuple):

@@ -8,12 +8,12 @@ from crescando.client.transactions.buffer.layout import condition, layout_of
 from crescando.compute.statement.functions import OPERATORS
 from crescando.compute.statement.shape import Apply, Assignment, Kind, Parameter, Term
 from crescando.errors import RefusedError
-from crescando.mirror.entries import Change
-from crescando.mirror.link import Link
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING
+from crescando_postgres.mirror.entries import Change
+from crescando_postgres.mirror.link import Link
 
 
 def relabelling(

@@ -40,16 +40,16 @@ from crescando.client.transactions.commit.certification import STEP_BYTES
 from crescando.cluster.session.store import Session
 from crescando.errors import ClosedError, Refused, RefusedError, SpecError, UnknownTableError, is_contention
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.mirror.changes import Changes, DivergedError, RawRow
-from crescando.mirror.copies import HiddenCopy, create_copies, discard_copies
-from crescando.mirror.definitions import broken_views, is_expendable, respelled_views
-from crescando.mirror.entries import Change, Entries
-from crescando.mirror.labels import relabelling
-from crescando.mirror.link import WHAT, Link
-from crescando.mirror.state import State, StateRow
-from crescando.mirror.writes import Convert, Writes, size_of
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, TableSchema
+from crescando_postgres.mirror.changes import Changes, DivergedError, RawRow
+from crescando_postgres.mirror.copies import HiddenCopy, create_copies, discard_copies
+from crescando_postgres.mirror.definitions import broken_views, is_expendable, respelled_views
+from crescando_postgres.mirror.entries import Change, Entries
+from crescando_postgres.mirror.labels import relabelling
+from crescando_postgres.mirror.link import WHAT, Link
+from crescando_postgres.mirror.state import State, StateRow
+from crescando_postgres.mirror.writes import Convert, Writes, size_of
 
 _KEPT_OPTIONS = COLLATION, EXTENDED_KEY
 _LARGE_BYTES = 1 << 20

@@ -31,10 +31,10 @@ from crescando.client.transactions.buffer.layout import Values, layout_of
 from crescando.cluster.session.store import Session
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import OUTDATED, ConflictError, CrescandoError, Refused, RefusedError
-from crescando.mirror.copies import create_copies, discard_copies
-from crescando.mirror.link import Link
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views
+from crescando_postgres.mirror.copies import create_copies, discard_copies
+from crescando_postgres.mirror.link import Link
 
 _KEY, _TIME_KEY = (0,), (1,)
 _COLUMNS = (

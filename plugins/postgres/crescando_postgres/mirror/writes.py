@@ -26,11 +26,18 @@ from crescando.compute.statement.shape import (
     column_of,
 )
 from crescando.expressions.binder.sizes import bytes_of_all
-from crescando.mirror.changes import UNCHANGED, Changes, KeyedChanges, KeylessChanges, RawRow, diverged
-from crescando.mirror.link import Link
 from crescando.roles.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING
+from crescando_postgres.mirror.changes import (
+    UNCHANGED,
+    Changes,
+    KeyedChanges,
+    KeylessChanges,
+    RawRow,
+    diverged,
+)
+from crescando_postgres.mirror.link import Link
 
 Convert = Callable[[ColumnDef, list[Any]], object]
 """Converts raw values and None to a column in any form that `Table.insert` accepts."""

@@ -23,12 +23,12 @@ from crescando.compute.statement.shape import Kind
 from crescando.errors import ClosedError, ConflictError
 from crescando.expressions.expression import col
 from crescando.expressions.parser import parse_where
-from crescando.mirror.changes import Changes, KeyedChanges
-from crescando.mirror.link import WHAT, Link
-from crescando.mirror.writes import Convert, Writes
 from crescando.schema import TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.printer import printed
+from crescando_postgres.mirror.changes import Changes, KeyedChanges
+from crescando_postgres.mirror.link import WHAT, Link
+from crescando_postgres.mirror.writes import Convert, Writes
 
 
 @dataclass(eq=False)

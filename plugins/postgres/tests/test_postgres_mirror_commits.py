@@ -5,7 +5,18 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from crescando_postgres.mirror import (
+    DivergedError,
+    HiddenCopy,
+    Mirror,
+    SupersededError,
+    end_mirror,
+    is_copying,
+    mirrors,
+)
+from crescando_postgres.mirror.link import Link
 from msgspec.structs import replace
+from postgres_mirror_source import INT, STRING, convert, create, stored, table
 
 import crescando
 from crescando.catalog.names import EXTENDED_KEY
@@ -21,20 +32,9 @@ from crescando.errors import (
     MemoryFullError,
     RefusedError,
 )
-from crescando.mirror import (
-    DivergedError,
-    HiddenCopy,
-    Mirror,
-    SupersededError,
-    end_mirror,
-    is_copying,
-    mirrors,
-)
-from crescando.mirror.link import Link
 from crescando.roles.limits import StorageLimits
 from crescando.schema import ColumnDef
 from crescando.spec import ClusterSpec
-from tests.mirror.source import INT, STRING, convert, create, stored, table
 from tests.scale import quick_cases, quick_cover, scaled
 
 SMALL = 2_000

@@ -11,10 +11,10 @@ from crescando.catalog.originals import after_respelling, after_type_change
 from crescando.catalog.references import retargeted
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
-from crescando.mirror.link import Link
-from crescando.mirror.successors import after_rename, meaning_of
 from crescando.schema import ColumnDef, TableSchema, dependent_views
 from crescando.sql.printer import quoted
+from crescando_postgres.mirror.link import Link
+from crescando_postgres.mirror.successors import after_rename, meaning_of
 
 
 def broken_views(catalog: Catalog, name: str, new: TableSchema | None) -> list[TableSchema]:

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from crescando.catalog.names import FORMER_SOURCES, SOURCE_VIEW
 from crescando.catalog.sources import with_option
 from crescando.client.execution.dispatcher import Catalog
-from crescando.mirror.link import Link
 from crescando.schema import ColumnDef, TableSchema
+from crescando_postgres.mirror.link import Link
 
 
 def meaning_of(column: ColumnDef) -> object:

@@ -3,11 +3,11 @@
 from collections import Counter
 
 import pytest
+from crescando_postgres.mirror import Mirror, RawRow
+from crescando_postgres.mirror.changes import KeyedChanges
+from postgres_mirror_source import Source, convert, stored
 
 import crescando
-from crescando.mirror import Mirror, RawRow
-from crescando.mirror.changes import KeyedChanges
-from tests.mirror.source import Source, convert, stored
 from tests.scale import quick_cases, scaled
 
 
