@@ -244,7 +244,7 @@ def test_an_ordinary_client_alters_over_tls_and_after_a_restart(tmp_path):
     Authority(tmp_path / "certs").ensure("client/app")
     with contextlib.ExitStack() as stack:
         with site.up():
-            url = f"crescando://{site.file.seats[0].address}"
+            url = f"crescando://{site.file.entries[0].address}"
             store = stack.enter_context(
                 crescando.connect(url, tls=tmp_path / "certs", client="app", connect_s=60, timeout_s=60)
             )

@@ -34,7 +34,7 @@ def test_tutorial_files_serve_a_cluster(tmp_path, monkeypatch, request, capsys):
         table = store.create_table("old_orders", like={"id": [1]}, primary_key="id")
         table.insert({"id": [1, 2]}).result()
         store.cluster.command("freeze", "old_orders")
-        url = f"crescando://{read_cluster_file(tmp_path / 'cluster.toml').seats[0].address}"
+        url = f"crescando://{read_cluster_file(tmp_path / 'cluster.toml').entries[0].address}"
         with crescando.connect(url, tls="certs", client="kiosk", connect_s=120, timeout_s=120) as kiosk:
             with pytest.raises(RefusedError, match="admin"):
                 kiosk.cluster.command("thaw", "old_orders")

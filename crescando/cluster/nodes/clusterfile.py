@@ -289,10 +289,6 @@ class ClusterFile:
             f"{self.path} has no process {node!r}{_suggestion(node, names)}; it has {', '.join(names)}"
         )
 
-    # The names of earlier releases.
-    seat = entry
-    seats = property(lambda self: self.entries)
-
 
 def role_of(node: str) -> str:
     """Return the role that a node's name implies, or an empty string if it is not such a name."""
