@@ -153,7 +153,7 @@ test-wheels: $(BIN)/uv ## Test each plug-in installed from its wheel beside cres
 	PYTHONPATH=$(abspath build/wheels/helpers) CRESCANDO_KERNELS=numpy \
 		build/wheels/venv/bin/pytest -q -n 2 $(addsuffix tests,$(PLUGINS))
 
-KERNEL_TESTS := tests/compute/kernels tests/compute/columns tests/engine/scan/programs tests/engine/test_platform_wheel.py
+KERNEL_TESTS := tests/compute/kernels tests/compute/columns tests/engine/scan/programs tests/compute/warming/test_platform_wheel.py
 test-platform-wheel: wheels ## Test the platform wheel of PYTHON in a new environment, without numba or a cache
 	$(PYTHON) -m venv --clear $(WHEEL_ENV)/user
 	@# The newest wheel is the one that was just built.
@@ -224,7 +224,7 @@ bench-%: kernels ## Run one of the benchmarks listed below; BENCH passes options
 
 cold-start: $(READY) ## Latency of a new process before its kernels are compiled
 	$(BIN)/python -m compileall -q crescando
-	$(BIN)/python -m tests.engine.cold_start
+	$(BIN)/python -m tests.compute.warming.cold_start
 
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Python 3.14 or newer is needed; set PYTHON")'

@@ -19,7 +19,7 @@ from crescando.engine.scan.read import rowset
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.interpreter.vectors import numbered, ordered
 from crescando.schema import DataType
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.workbench import count_calls
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb

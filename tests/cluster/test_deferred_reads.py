@@ -11,7 +11,7 @@ import crescando
 from crescando.engine.scan.executors import LONG_ROWS
 from crescando.engine.scan.programs import batches
 from crescando.engine.scan.task import ScanTask
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles
 from tests.scale import scaled
 

@@ -18,7 +18,7 @@ from crescando.composition import readers
 from crescando.compute.guard import GUARD, IS_DIVISIBLE
 from crescando.compute.kernels import grouping
 from tests.client.transactions.test_interrupts import interrupted
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 from tests.scale import scaled
 
 N_ROWS = 600

@@ -23,7 +23,7 @@ from crescando.errors import (
     LockNotAvailableError,
     RefusedError,
 )
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, scaled
 
 Store = crescando.Store[Any]

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.composition import readers
 from crescando.composition.backend.driver import ClientDriver
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 WAIT_S = 20
 

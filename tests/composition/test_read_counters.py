@@ -4,7 +4,7 @@ import numpy as np
 import pyarrow as pa
 
 import crescando
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 
 def test_queries_that_skip_the_log_are_counted_and_timed():

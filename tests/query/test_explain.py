@@ -2,7 +2,7 @@ import pytest
 
 from crescando.engine.scan.programs.facts import ProgramDeclinedError
 from crescando.engine.scan.programs.prepared import PreparedShape
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 WINDOW = "it has the window function rank()"
 UNCONNECTED = "no equality of matching types, other than floats, connects a table to the others"

@@ -10,7 +10,7 @@ from crescando.engine.scan import executors
 from crescando.engine.storage.locator import Locator
 from crescando.engine.storage.string_cleanup import StringCleanup
 from crescando.query.execute.joins import statistics
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import spy
 
 pytestmark = pytest.mark.real_thresholds

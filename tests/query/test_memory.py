@@ -21,7 +21,7 @@ from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.read.collector import Collector
 from crescando.errors import DeadlineError, QueryMemoryError
 from crescando.query.execute.running import StatementRun
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, quick_cover
 
 MIB, N_ROWS = 1 << 20, 600_000

@@ -13,7 +13,7 @@ from crescando.client.execution.reuse import shape_without_reuse
 from crescando.compute.statement.shape import Aggregate, JoinShape, Kind, Shape
 from crescando.engine.scan.programs.reuse import refresh
 from crescando.errors import SpecError, StatementError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 N_ROWS = 160_000
 GROUPS = "SELECT shop, sum(price * 2) FROM sales WHERE price > 3 GROUP BY shop ORDER BY 1 LIMIT 5"

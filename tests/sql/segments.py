@@ -21,7 +21,7 @@ import pyarrow as pa
 
 import crescando
 from crescando.errors import CrescandoError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 SEGMENT_ROWS = 1 << 16
 """The smallest segments that the engine does not merge."""

@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.engine.scan import executors
 from crescando.engine.scan.programs import totals
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import scaled
 
 pytest.importorskip("duckdb")

@@ -19,7 +19,7 @@ from crescando.compute.kernels.data_rows import ZONE_START, ZONE_STOP
 from crescando.compute.statement.shape import Column, column_of
 from crescando.sql.postgres import zones
 from crescando.sql.postgres.data_rows import compiled_rows
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import scaled
 
 VARDECIMAL = vardecimal.VARDECIMAL

@@ -15,7 +15,7 @@ from crescando.engine.scan import executors
 from crescando.engine.scan.programs import assembler, compiler, lookups, totals
 from crescando.engine.scan.programs import rows as output_rows
 from crescando.engine.scan.programs.program import Program
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, scaled
 from tests.sql.paths import duckdb_runs
 

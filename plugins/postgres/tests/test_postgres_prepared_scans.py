@@ -13,7 +13,7 @@ from crescando_postgres import ServerThread
 
 import crescando
 from crescando import Store
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs import test_against_cycles as generator
 from tests.engine.scan.programs.harness import in_cycles
 from tests.sql.paths import duckdb_runs

@@ -7,7 +7,7 @@ from crescando_postgres.__main__ import _open_store, make_parser
 
 from crescando.engine.scan.programs.reuse import refresh
 from crescando.errors import SpecError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 QUERY = "SELECT shop % 3, sum(id + 1) FROM sales WHERE shop > 1 GROUP BY 1"
 

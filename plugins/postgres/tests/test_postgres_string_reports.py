@@ -12,7 +12,7 @@ from crescando.catalog.datatypes import json
 from crescando.compute.functions import cache, collations, json_outlines
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import full_only, scaled
 
 TABLE = r"""

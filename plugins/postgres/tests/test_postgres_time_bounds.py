@@ -10,7 +10,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 from test_postgres_time import in_zone
 
 from crescando.engine.scan.programs.reuse import refresh
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import scaled
 
 CHANGES = {

@@ -17,7 +17,7 @@ import pytest
 import crescando
 from crescando.engine.scan.match.sampling import ZONED_ROWS_MIN
 from crescando.engine.storage.segment import Segment
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import scaled
 
 N_EVENTS, N_USERS = ZONED_ROWS_MIN + 4_000, 3_000

@@ -259,7 +259,11 @@ ELSEWHERE = {
     "tests/tools/cli/test_shell.py": ("CRESCANDO_HISTORY",),
     "tests/composition/test_components.py": ("consensus", "cluster.consensus", "cluster.engine"),
     "tests/composition/durability/test_volumes.py": ("cluster.without",),
-    "tests/engine/test_warming.py": ("CRESCANDO_KERNELS", "CRESCANDO_KERNEL_CACHE", "XDG_CACHE_HOME"),
+    "tests/compute/warming/test_warming.py": (
+        "CRESCANDO_KERNELS",
+        "CRESCANDO_KERNEL_CACHE",
+        "XDG_CACHE_HOME",
+    ),
     "tests/cluster/nodes/test_operations.py": ("cluster.restart",),
     "tests/query/execute/analytic/test_memory_limit.py": ("CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"),
     "tests/spark/test_environment.py": ("CRESCANDO_URL", "CRESCANDO_TLS"),

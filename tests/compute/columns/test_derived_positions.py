@@ -11,7 +11,7 @@ from crescando.compute.statement.partition import position_rule, ring_positions
 from crescando.compute.statement.shape import Column
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
-from tests.engine.compiled import compiled_module
+from tests.compute.compiled import compiled_module
 from tests.engine.workbench import Bench
 
 N = 300

@@ -19,7 +19,7 @@ from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import code_dtype
 from crescando.errors import InvariantError, TypeMismatchError
 from crescando.schema import DataType
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 from tests.engine.workbench import Bench, apply, par, table
 from tests.scale import quick_cases, scaled
 

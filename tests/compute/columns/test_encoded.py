@@ -11,7 +11,7 @@ from crescando.compute.columns.encoded import BitColumn
 from crescando.compute.kernels import packing
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 
 N = 203
 

@@ -14,7 +14,7 @@ from crescando.compute.kernels.string_codes import NO_MASK
 from crescando.engine.storage.export import select_rows
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 from tests.engine.storage.test_segment import recode
 from tests.scale import quick_cases, scaled
 

@@ -13,9 +13,9 @@ from crescando.catalog.datatypes.intervals import Interval
 from crescando.compute.functions import FUNCTIONS
 from crescando.schema import DataType
 from crescando.sql.postgres.zones import definition
+from tests.compute.compiled import using
 from tests.compute.expressions.test_vectorised import FLOAT, STRING, check, damaged, document
 from tests.compute.expressions.test_wide import INT
-from tests.engine.compiled import using
 from tests.scale import quick_cases, scaled
 
 TEXTS, INTEGERS, INTERVAL = STORED_AS["_text"], STORED_AS["_int4"], DataType("interval")

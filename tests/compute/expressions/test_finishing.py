@@ -14,7 +14,7 @@ from crescando.compute.expressions.values import from_column
 from crescando.compute.statement.shape import column_of
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.workbench import count_calls
 from tests.scale import quick_cover, scaled
 

@@ -19,8 +19,8 @@ from crescando.compute.statement.functions import Cause, result_type
 from crescando.compute.statement.shape import Apply, ColumnRef
 from crescando.expressions.values.columns import column_from_list
 from crescando.schema import ColumnDef, DataType
+from tests.compute.compiled import using
 from tests.compute.expressions.test_wide import INT, PRICE, numbers
-from tests.engine.compiled import using
 from tests.scale import scaled
 
 STRING, FLOAT, BOOL = DataType.STRING, DataType.FLOAT64, DataType.BOOL

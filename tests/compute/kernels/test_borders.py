@@ -11,7 +11,7 @@ from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.kernels import string_offsets
 from crescando.compute.kernels.string_offsets import end_of, grouped_size, slices_of, write_offsets
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 
 
 @pytest.fixture(params=["numpy", "numba"])

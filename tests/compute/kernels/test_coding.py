@@ -15,7 +15,7 @@ from crescando.compute.statement.shape import Column
 from crescando.engine.scan.write import inserts as incoming
 from crescando.engine.scan.write.inserts import to_stored
 from crescando.schema import DataType
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, quick_cover
 
 N = 300

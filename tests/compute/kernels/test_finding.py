@@ -9,7 +9,7 @@ import pytest
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.workbench import Bench, apply, par, table
 from tests.scale import quick_cases
 

@@ -23,7 +23,7 @@ from crescando.compute.kernels.probing import FEW
 from crescando.engine.scan.match import index as index_module
 from crescando.engine.scan.match.composite import CompositeIndex
 from crescando.engine.scan.match.index import IntervalIndex, PointIndex
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 from tests.scale import quick_cover, scaled
 
 TYPES = [np.dtype(name) for name in ("uint8", "uint16", "int8", "int16", "int32", "int64")]

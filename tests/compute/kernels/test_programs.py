@@ -13,7 +13,7 @@ from crescando.compute import kernels
 from crescando.compute.kernels import program_columns, program_groups, programs, rows
 from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs import assembler, compiler
-from tests.engine.compiled import compiled_module, using
+from tests.compute.compiled import compiled_module, using
 from tests.engine.scan.programs import test_against_cycles as large
 from tests.engine.scan.programs.harness import Recorded, routed
 from tests.scale import scaled

@@ -12,7 +12,7 @@ from crescando.compute.kernels.query_sets import (
     reduce_rows,
 )
 from crescando.engine.scan.match.bitmaps import packed
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 
 @pytest.mark.parametrize(("n_bitmaps", "n_rows"), [(1, 1), (7, 64), (64, 2_049), (75, 300), (130, 65)])

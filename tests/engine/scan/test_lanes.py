@@ -19,7 +19,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.execution import Execution
 from crescando.types import FULL_RING, KeyRange
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import spy
 from tests.engine.scan.test_joins import (
     BOOL,

@@ -6,7 +6,7 @@ import crescando
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.engine import paging
 from crescando.errors import CrescandoError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 N_ROWS, N_LONG, WIDTH = 40_000, 1_600, 25_000
 """Only the last rows are long, so no estimate from the first ones would do. Together they take 40 MB."""

@@ -19,7 +19,7 @@ from crescando.engine.scan.programs import operands, rows, totals
 from crescando.engine.scan.programs.sort_bounds import SortBound
 from crescando.engine.scan.read import slots
 from crescando.errors import QueryMemoryError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import dividing, in_cycles, spy
 from tests.stored_sql import stored_sql
 

@@ -15,7 +15,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.former_rows import ScanFormerRows
 from crescando.engine.storage import row_hasher
 from crescando.types import FULL_RING, ProcessId
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import scaled
 
 ROWS = """

@@ -29,7 +29,7 @@ from crescando.engine.storage import table as tables
 from crescando.roles.protocol.commits import digests_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.reports import reports
 from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
 from tests.scale import quick_cases, scaled

@@ -13,7 +13,7 @@ from crescando.compute.scalar import terms
 from crescando.compute.statement.functions import EAGER_COALESCE
 from crescando.engine.scan.programs.execution import Execution
 from crescando.errors import CrescandoError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.query.composed.comparison import postgres
 from tests.query.execute import conditionals as cases
 from tests.query.execute.test_interpreter import interpreted

@@ -5,7 +5,7 @@ import pytest
 import crescando
 from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.groups import GroupClauses
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.workbench import count_calls
 
 RANKING = "SELECT name, sum(total), avg(total) FROM t WHERE id <= {} GROUP BY 1 ORDER BY 3 DESC, 1 LIMIT 10"

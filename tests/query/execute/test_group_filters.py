@@ -28,7 +28,7 @@ from crescando.errors import ConflictError, QueryMemoryError, ReadFailedError, S
 from crescando.query.execute import group_passes, groups
 from crescando.query.execute.query_handle import n_rows_of
 from crescando.schema import ColumnDef, DataType, TableSchema
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.scale import quick_cover, scaled
 from tests.sql.paths import in_duckdb, in_storage

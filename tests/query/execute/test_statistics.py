@@ -10,7 +10,7 @@ import crescando
 from crescando.compute.functions import moments
 from crescando.errors import TypeMismatchError
 from crescando.spec import ClusterSpec
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.sql.paths import in_storage
 
 QUERY = "SELECT g, regr_sxx(y, x), regr_sxy(y, x), regr_syy(y, x), corr(y, x) FROM t GROUP BY g ORDER BY g"

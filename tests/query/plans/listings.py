@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import crescando
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 LISTINGS = Path(__file__).with_name("listings.txt")
 

@@ -13,7 +13,7 @@ from crescando.roles.storage.scheduler.deferred import (
     DeferredScans,
     SliceResult,
 )
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
 

@@ -8,7 +8,7 @@ from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.testing.simulation.elastic import run_elastic_seed
 from crescando.testing.simulation.run import EVENTS_MAX, run_seed
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import spy
 from tests.scale import scaled
 from tests.testing.worlds.durable import run_durable_seed

@@ -7,7 +7,7 @@ import pytest
 
 from crescando.composition.durability.log import LogWriter
 from crescando.composition.sole_replica import SoleReplica
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, scaled
 from tests.testing.worlds.short_way import ShortWayCluster, run_short_way_seed
 

@@ -21,7 +21,7 @@ from crescando.engine.scan.programs.states import ALIVE, TableState
 from crescando.engine.storage import zones
 from crescando.errors import DeadlineError
 from tests.composition.direct_scans import through_the_log
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import routed, spy
 from tests.scale import scaled
 

@@ -13,7 +13,7 @@ from crescando.engine.scan.match import computed
 from crescando.engine.scan.match import matcher as match
 from crescando.schema import DataType
 from crescando.types import FULL_RING
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play

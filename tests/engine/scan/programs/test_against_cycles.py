@@ -17,7 +17,7 @@ from crescando.engine.scan.executors import Chooser
 from crescando.engine.scan.programs import joins
 from crescando.engine.scan.programs.execution import Execution
 from crescando.errors import CrescandoError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb

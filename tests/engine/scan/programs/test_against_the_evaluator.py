@@ -14,7 +14,7 @@ from crescando.engine.scan.programs import arithmetic, grains, lookups, operands
 from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.program import Program
 from crescando.errors import CrescandoError
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.scale import quick_cases, scaled
 

@@ -11,7 +11,7 @@ from crescando.engine.scan.programs import arithmetic, intervals
 from crescando.engine.scan.programs.batches import advance
 from crescando.engine.scan.programs.states import StateCache
 from crescando.types import FULL_RING
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.differential import CLIENTS, Answer, add_rows, check_read, one_engine
 from tests.engine.generator import ROWS_MIN, World
 from tests.engine.oracle import Oracle

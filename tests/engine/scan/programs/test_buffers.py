@@ -7,7 +7,7 @@ import pytest
 
 from crescando.engine.scan.programs import buffers, scans
 from crescando.engine.scan.programs.buffers import WORDS_MIN, Buffers
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import BackwardWorkers, Recorded, dividing, routed
 from tests.engine.scan.programs.test_division import QUERIES
 from tests.scale import quick_cases

@@ -7,7 +7,7 @@ import pytest
 import crescando
 from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs.scans import ProgramScan
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 
 N_ROWS = 100_000

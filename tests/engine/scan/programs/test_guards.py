@@ -10,7 +10,7 @@ from crescando.engine.scan.programs.calls import EvaluatorCall
 from crescando.engine.scan.programs.compiler import Compiler
 from crescando.engine.scan.programs.execution import Execution
 from tests.cluster.nodes.clusters import until
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import METHODS, Recorded, answers_of, in_cycles, routed, spy
 from tests.engine.scan.programs.test_against_cycles import outcome, reference
 from tests.engine.scan.test_joins import filled, shape_of

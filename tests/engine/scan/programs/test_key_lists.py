@@ -5,7 +5,7 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 
 @pytest.mark.parametrize("column", ["id", "parent"])

@@ -10,7 +10,7 @@ import crescando
 from crescando.compute.kernels import program_format as ops
 from crescando.engine.scan.programs import joins
 from crescando.engine.scan.programs.scans import ProgramScan
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import METHODS, routed, spy
 from tests.sql.paths import in_duckdb, in_storage
 

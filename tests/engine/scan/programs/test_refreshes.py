@@ -20,7 +20,7 @@ from crescando.engine.scan.programs.reuse import awaiting, refresh
 from crescando.errors import QueryMemoryError
 from crescando.roles.storage.scheduler.deferred import Slice
 from tests.composition.direct_scans import through_the_log
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import Recorded, formed_teams, rows_of, spy
 
 N_ROWS = 600_000

@@ -6,7 +6,7 @@ import pytest
 
 import crescando
 from crescando.compute.functions import FUNCTIONS
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.sql.paths import in_duckdb
 
 N_PEOPLE, N_VISITS = 300, 9_000

@@ -7,7 +7,7 @@ import pytest
 import crescando
 from crescando.engine.scan.programs import zone_totals
 from crescando.engine.scan.programs.scans import ProgramScan
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import in_cycles, spy
 from tests.sql.paths import in_duckdb
 

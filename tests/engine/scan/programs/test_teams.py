@@ -15,7 +15,7 @@ from crescando.engine.scan import engine as scan_engine
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import batches, teams
 from crescando.engine.scan.programs.joins import Scanned
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import (
     METHODS,
     BackwardWorkers,

@@ -16,7 +16,7 @@ from crescando.engine.scan.read import collector, totals
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from crescando.types import FULL_RING
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.engine.workbench import Bench, apply, par, table
 from tests.scale import quick_cover, scaled
 

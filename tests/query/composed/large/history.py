@@ -20,7 +20,7 @@ from crescando.compute import warming
 from crescando.engine.scan.programs.teams import MEMBERS_MIN
 from crescando.files import load_file
 from crescando.spec import ClusterSpec
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.query.composed.comparison import Outcome, attempt, canonical_rows
 from tests.query.composed.expressions import render
 from tests.query.composed.large import engine, tables

@@ -14,7 +14,7 @@ import pytest
 
 import crescando
 from crescando.query.execute.analytic import callbacks, database
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.query.execute.test_interpreter import interpreted
 from tests.scale import quick_cases, quick_cover
 from tests.sql.paths import in_duckdb

@@ -16,7 +16,7 @@ from crescando.engine.scan.program_reads import ProgramBatch
 from crescando.errors import DeadlineError, ReadFailedError
 from crescando.query.execute.analytic import extracts
 from tests.cluster.nodes.clusters import until
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.scale import quick_cases, scaled
 from tests.sql.paths import duckdb_runs
 

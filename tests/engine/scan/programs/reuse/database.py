@@ -16,7 +16,7 @@ from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.reuse import questions, refresh
 from crescando.engine.storage import segment_set, table
 from crescando.spec import ClusterSpec
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 from tests.query.composed.large import engine
 
 SEGMENT_ROWS = 4 * ZONE_ROWS

@@ -15,7 +15,7 @@ from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 from tests.scale import quick_cases
 
-REFERENCE = (Path(__file__).parents[2] / "docs" / "reference" / "functions.md").read_text(encoding="utf-8")
+REFERENCE = (Path(__file__).parents[3] / "docs" / "reference" / "functions.md").read_text(encoding="utf-8")
 SPELLINGS = [
     (sql.replace("\\", ""), python)
     for cell, python in re.findall(r"^\| (`.*?`) \| `([^`]*)` \| .* \| .* \|$", REFERENCE, re.MULTILINE)

@@ -16,7 +16,7 @@ from collections import deque
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 FIRST_S = 1.0
 """From the start of the process to the answer of its first query."""
@@ -113,7 +113,7 @@ def measure(cache: Path) -> Figures:
     environment = os.environ | {"XDG_CACHE_HOME": str(cache), "CRESCANDO_KERNELS": ""}
     environment["PYTHONPATH"] = os.pathsep.join([str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])])
     done = subprocess.run(
-        [sys.executable, "-m", "tests.engine.cold_start", "--child", repr(time.time())],
+        [sys.executable, "-m", "tests.compute.warming.cold_start", "--child", repr(time.time())],
         capture_output=True,
         text=True,
         timeout=LIMIT_S + 60,

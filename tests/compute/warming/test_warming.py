@@ -13,7 +13,7 @@ import pytest
 from crescando.compute import warming
 from crescando.compute.kernels import comparing
 from crescando.compute.warming import assistant, cache, compiler, sources, toolchain
-from tests.engine.compiled import compiled_module
+from tests.compute.compiled import compiled_module
 from tests.scale import full_only
 
 _PROGRAM = """

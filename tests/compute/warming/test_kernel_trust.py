@@ -13,7 +13,7 @@ import crescando
 from crescando.compute import warming
 from crescando.compute.kernels import comparing
 from crescando.compute.warming import cache, linked, trust
-from tests.engine.compiled import compiled_module
+from tests.compute.compiled import compiled_module
 
 NOBODY = 65534
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="it changes the owner of a file")

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.compute import warming
 from crescando.compute.warming import cache, linked, toolchain
-from tests.engine.compiled import using
+from tests.compute.compiled import using
 
 PROGRAM = """
 import pathlib, sys
