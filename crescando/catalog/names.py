@@ -46,7 +46,7 @@ ROLES_ENTRY = "crescando$roles$"
 """The one entry with the roles of the PostgreSQL server. It belongs to no database."""
 
 MIRROR_ENTRY = "crescando$mirror$"
-"""Begins the name of the table that stores the position of a `mirror.Mirror`."""
+"""Begins the name of the table that stores the position of a follower's mirror."""
 
 FOLLOWED = "followed"
 """Among the `options` of a table that only a mirror can change, with the mirror's name."""
@@ -67,7 +67,10 @@ GAP = "source gap"
 """Among the `options` of a view or table whose answers lack rows of its source; see `sources.Gap`."""
 
 FORMER_SOURCES = "former sources"
-"""Among the `options` of a local view that has followed a source's rename; see `mirror.successors`."""
+"""Among the `options` of a local view that has followed a source's rename.
+
+See `crescando_postgres.mirror.successors`.
+"""
 
 SOURCE_VIEW, SOURCE_VERSION = "source view", "source version"
 """Among the `options` of a view that a mirror keeps like its source's: the mirror's name, and a digest."""

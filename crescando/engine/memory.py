@@ -1,8 +1,8 @@
-"""How queries reserve memory. `memory.pool` has the pool of a process; a core only receives it.
+"""How queries reserve memory. `client.memory.pool` has the pool of a process; a core only receives it.
 
 A query reserves bytes before it allocates them. If there is no room, it frees all that it holds, waits, and
 starts again. Waiting queries thus hold nothing, and cannot block each other. The memory of strings is
-*claimed* instead, where they are built; see `engine.guard`.
+*claimed* instead, where they are built; see `compute.guard`.
 """
 
 from typing import Protocol

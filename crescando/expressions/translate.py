@@ -77,7 +77,7 @@ def _direct(op: str) -> tuple[int, int, Callable[..., Expr]]:
     return *OPERATORS[op].arity, partial(call, op)
 
 
-# Calls that are rewritten, or stand for operators; the others are in `engine.functions`.
+# Calls that are rewritten, or stand for operators; the others are in `compute.functions`.
 _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
     **{name: _direct(op) for name, op in _OPERATOR_OF.items()},
     **{f"{op}_from": (2, 2, partial(_swapped, op)) for op in ("trim", "ltrim", "rtrim")},

@@ -1,4 +1,4 @@
-"""The catalog's protection of followed tables, which only their `mirror.Mirror` may change."""
+"""The catalog's protection of followed tables, which only the mirror of their follower may change."""
 
 from crescando.errors import Refused
 from crescando.routing.base import Refusal

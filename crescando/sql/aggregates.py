@@ -1,4 +1,4 @@
-"""The aggregates and window functions. Scalar functions are in `engine.functions`."""
+"""The aggregates and window functions. Scalar functions are in `compute.functions`."""
 
 from typing import Any, Literal, NamedTuple
 

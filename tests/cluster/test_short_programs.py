@@ -41,7 +41,7 @@ for use in uses:
 
 FIRST_FAMILY = """
 import importlib, os, pkgutil, sys
-from crescando.engine import functions
+from crescando.compute import functions
 for name in {each.name for each in pkgutil.iter_modules(functions.__path__)} - {"built_in"}:
     if os.fork() == 0:
         importlib.import_module(f"{functions.__name__}.{name}")

@@ -1,6 +1,7 @@
 """Recognizes the writes of the table API in which equal rows would share their random values.
 
-Storage derives a random value from the row. `transactions.buffer.repeated_rows` distinguishes equal ones.
+Storage derives a random value from the row. `client.transactions.buffer.repeated_rows` distinguishes
+equal ones.
 """
 
 from crescando.client.execution.batches import BatchSource, writes_of

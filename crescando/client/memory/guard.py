@@ -1,4 +1,4 @@
-"""The guard of the work that a client does for a query; see `engine.guard`."""
+"""The guard of the work that a client does for a query; see `compute.guard`."""
 
 from collections.abc import Callable
 from threading import get_ident

@@ -1,8 +1,8 @@
 """Recover a cluster without a data directory from the memory of its storage processes.
 
-`nodes.recovery.participant` makes each process write a checkpoint into memory. A process executes a prefix of
-the operations on its ranges, so each range is taken from the replica with the highest position, which has
-every write that any other has.
+`cluster.nodes.recovery.participant` makes each process write a checkpoint into memory. A process executes a
+prefix of the operations on its ranges, so each range is taken from the replica with the highest position,
+which has every write that any other has.
 """
 
 from collections.abc import Sequence

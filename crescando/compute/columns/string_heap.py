@@ -3,7 +3,7 @@
 Elements are UTF-8, or arbitrary bytes if the array is *binary*. They become Python objects only on request,
 in bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is rejected on entry.
 
-Every method that copies strings claims their bytes first; see `engine.guard`.
+Every method that copies strings claims their bytes first; see `compute.guard`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

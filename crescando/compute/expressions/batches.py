@@ -1,7 +1,7 @@
 """Evaluate an expression on strings in batches of rows whose intermediate values have a bounded size.
 
 Nothing is estimated. All rows are tried at once, and an allocation that is too large raises before it is made
-(`engine.guard`). The result is the same for any division of the rows.
+(`compute.guard`). The result is the same for any division of the rows.
 """
 
 from collections.abc import Callable, Iterator

@@ -8,7 +8,7 @@ _T = TypeVar("_T")
 
 
 class FunctionTable(dict[str, _T]):
-    """A dictionary that the modules of `engine.functions` fill. Readers always find it complete.
+    """A dictionary that the modules of `compute.functions` fill. Readers always find it complete.
 
     Parameters
     ----------

@@ -1,8 +1,8 @@
 """The allow-list, the typing rules of operators, and the causes of row errors.
 
 The binder, the validator and the evaluator share this table, and reject any operator that is not in it.
-`engine.functions` adds the functions to it on first use. Operators are evaluated in `engine.expressions`
-and `engine.scalar`.
+`compute.functions` adds the functions to it on first use. Operators are evaluated in `compute.expressions`
+and `compute.scalar`.
 """
 
 from collections.abc import Callable, Sequence

@@ -5,7 +5,7 @@ other layers, and as an example for engine authors. It shares types, ring positi
 and validation with the scan engine, but has its own expression evaluator.
 
 Entry point: `KvEngine`.
-Reading order: engine, table, rows, and then `engine.scalar`.
+Reading order: engine, table, rows, and then `compute.scalar`.
 """
 
 from crescando.engine.kv.engine import KvEngine

@@ -1,4 +1,4 @@
-"""Stop the reads of a cycle inside a block; see `engine.guard`."""
+"""Stop the reads of a cycle inside a block; see `compute.guard`."""
 
 from collections.abc import Collection, Iterator, Sequence
 

@@ -20,7 +20,7 @@ class SegmentData:
     Attributes
     ----------
     data : dict
-        Values by column id, each a plain array or an encoded column (`engine.columns`) of the segment's
+        Values by column id, each a plain array or an encoded column (`compute.columns`) of the segment's
         capacity. Strings are stored as dictionary codes.
     valid : dict
         Validity bitmaps, only for columns that have held a NULL.

@@ -1,4 +1,4 @@
-"""Stage a large INSERT OR REPLACE, with the outcome that `transactions.buffer.conflicts` gives a small one.
+"""Stage a large INSERT OR REPLACE, with the outcome of a small one (`client.transactions.buffer.conflicts`).
 
 A proposed row is dropped if a later one shares any of its keys. The others overwrite the stored rows with
 their primary keys, which keeps the references to those. All other conflicting rows are deleted.

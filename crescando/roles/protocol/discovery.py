@@ -350,7 +350,7 @@ class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-conten
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag="recover"):
-    """An administrator requests one step of a recovery from memory; see `nodes.recovery.participant`."""
+    """A request for one step of a recovery from memory; see `cluster.nodes.recovery.participant`."""
 
     attempt: str
     step: Phase

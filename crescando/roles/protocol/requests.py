@@ -330,7 +330,10 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     arbiters: Arbiters | None = None
     """Set on an insert statement whose conflicts the client resolves; see `serializable.conflicts`."""
     numbered: Request | None = None
-    """The form of an update or delete that distinguishes equal rows; see `transactions.buffer.equal_rows`."""
+    """The form of an update or delete that distinguishes equal rows.
+
+    See `client.transactions.buffer.equal_rows`.
+    """
 
 
 @dataclass(frozen=True, slots=True, eq=False)

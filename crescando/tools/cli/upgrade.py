@@ -1,4 +1,4 @@
-"""``crescando upgrade`` and ``crescando upgrade finalize``; `nodes.launch.upgrade` has their steps."""
+"""``crescando upgrade`` and ``crescando upgrade finalize``; see `cluster.nodes.launch.upgrade`."""
 
 from __future__ import annotations
 

@@ -20,8 +20,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="it changes the owner 
 
 _PROGRAM = """
 import crescando
-from crescando import warming
-from crescando.engine import kernels
+from crescando.compute import kernels, warming
 with crescando.open() as store:
     warming.warm_kernels().join()
     print(store.sql("SELECT upper('é')").rows()[0][0], kernels.active())

@@ -19,8 +19,7 @@ from tests.scale import full_only
 _PROGRAM = """
 import logging, sys
 logging.basicConfig(level=logging.INFO, stream=sys.stderr, format="%(name)s %(message)s")
-from crescando import warming
-from crescando.engine import kernels
+from crescando.compute import kernels, warming
 thread = warming.warm_kernels()
 if thread is not None:
     thread.join()
@@ -251,8 +250,7 @@ def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
 def test_a_child_forked_while_the_kernels_load_gets_them(tmp_path):
     program = """
 import os, sys, time
-from crescando import warming
-from crescando.engine import kernels
+from crescando.compute import kernels, warming
 warming.warm_kernels()
 while "numba" not in sys.modules:
     time.sleep(0.01)
@@ -275,8 +273,7 @@ def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
     cache.mark_ready(tmp_path, 3)
     program = """
 import time
-from crescando import warming
-from crescando.engine import kernels
+from crescando.compute import kernels, warming
 from crescando.compute.kernels import grouping, programs
 warming.warm_kernels(compiles=False)
 while kernels.selected(programs.advance) is programs.advance:

@@ -171,7 +171,7 @@ def disk_of(spec: ClusterSpec, host: str, outage: Outage) -> SimulatedDisk:
 
 
 def restart(spec: ClusterSpec, disks: Disks, start: str, engine: Callable[[], Engine]) -> Rubberband:
-    """Take the steps of `nodes.recovery.startup` on every host, and return the first Config."""
+    """Take the steps of `cluster.nodes.recovery.startup` on every host, and return the first Config."""
     directories = {host: DataDirectory(disk, spec.durability, "node") for host, disk in disks.items()}
     generation = max(each.marker.generation for each in directories.values())
     recovery = Recovery(
