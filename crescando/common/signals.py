@@ -48,6 +48,7 @@ _HOLD_NOTHING = (
     "crescando.query.execute.",
     "crescando.query.executor",
     "crescando.query.postgres.executor",
+    "crescando.query.runner.",
     "crescando.cluster.session.",
 )
 """The modules that hold no mutex and no table lock while they are in `_WAIT`."""

@@ -21,8 +21,8 @@ from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.engine import paging
 from crescando.expressions.binder.template import Params
-from crescando.query.executor import UnbatchableError
 from crescando.query.postgres.executor import command_of
+from crescando.query.runner.execution import UnbatchableError
 from crescando.schema import DataType
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
@@ -207,7 +207,7 @@ class Connection:
             self._check()
         if self.in_transaction:
             with translated():
-                self._core.roll_back()
+                self._core.control.roll_back()
 
     @ends_work
     def close(self) -> None:
@@ -297,7 +297,7 @@ class Connection:
 
     def _control(self, control: Control) -> None:
         refuse_reentry()
-        self._core.run_control(control, (), None)
+        self._core.control.run(control, (), None)
 
     def _wait(self, handle: Any) -> Any:
         return handle.result()

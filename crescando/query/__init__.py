@@ -1,6 +1,6 @@
 """Plans and executes SQL statements.
 
-`executor.Executor`, behind ``Session.sql``, caches the plans of translations. A query passes four
+`executor.Executor`, behind ``Session.sql``, runs translations with the parts in `runner`. A query passes four
 stages: `bind`, `rewrite`, `cut` and `execute`. They share the operators of `logical`, whose types come from
 `typer`. `writes` and `locks` build on queries, and `ddl` and `views` change the catalog. `describe`
 reports the types of results, and `usage` the objects that a statement uses.

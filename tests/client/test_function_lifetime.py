@@ -15,7 +15,7 @@ from crescando.client.transactions.sender import Sender
 from crescando.compute.functions import plugins
 from crescando.engine.validate import terms_of
 from crescando.errors import PluginError, StatementError
-from crescando.query.executor import Executor
+from crescando.query.runner.plan_cache import PlanCache
 from tests.client.test_scalar_functions import N, filled, own_functions, package, store  # noqa: F401
 from tests.cluster.nodes.clusters import until
 from tests.thresholds import lowered_thresholds  # noqa: F401
@@ -144,11 +144,11 @@ def test_a_plan_that_is_cached_after_a_replacement_is_not_used(store):
 
 
 def test_a_translation_does_not_run_with_other_types():
-    lookup = Executor._lookup
+    lookup = PlanCache.lookup
     with crescando.open() as store:
         deploy(3)
         with (
-            patch.object(Executor, "_lookup", lambda *given: deploy(2.5) and lookup(*given)),
+            patch.object(PlanCache, "lookup", lambda *given: deploy(2.5) and lookup(*given)),
             pytest.raises(StatementError, match="'model' changed its types"),
         ):
             store.sql("SELECT model(1) / 2")

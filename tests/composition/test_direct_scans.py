@@ -266,7 +266,7 @@ def test_scans_report_an_outage_once_the_storage_process_is_killed(store, observ
 def test_closing_waits_for_a_scan(store, observer, pool):
     observer.warm(run := partial(store.sql, QUERIES["read"]))
     future = observer.hold(pool, run)
-    until(lambda: store.sql_runner()._reading, "the caller waits")
+    until(lambda: store.sql_runner().queue.reading, "the caller waits")
     closed = pool.submit(store.close)
     assert not wait([closed], 0.1).done
     observer.is_held = False

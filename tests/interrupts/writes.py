@@ -374,10 +374,10 @@ class Writer:
         """Name the work that is left, without making a request that could set it going."""
         dispatcher = self.store._dispatcher
         backend = dispatcher.unordered.backend
-        executors = [core for each in self._sessions for core in each._blocks.cores()]
+        queues = [core.queue for each in self._sessions for core in each._blocks.cores()]
         reserves = list(backend.reserves.by_key.values())
         found = {
-            "statements": any(not x.done() for each in executors for x in [*each._queued, *each._commits]),
+            "statements": any(not x.done() for each in queues for x in [*each.queued, *each.commits]),
             "held writes": any(each._dispatcher.backend is not backend for each in self._sessions),
             "row locks": any(LockTable.of(dispatcher).queues.counts.copy().values()),
             "table locks": any(each.locked_by for each in backend.stored_catalog().tables),

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.errors import CrescandoError
-from crescando.query import executor
+from crescando.query.runner import plan_cache
 from crescando.sql.postgres import translator
 
 LITERALS = ["1", "-2", "0.1", "1e-1", "9223372036854775808", "'it''s'", "DATE '2020-01-02'"]
@@ -61,7 +61,7 @@ def test_new_constants_are_not_planned(sql):
         store.sql("CREATE TABLE t (a INT, b INT)")
         for n in range(10, 13):
             store.sql(sql.format(n))
-        with patch.object(executor, "plan_statement", wraps=executor.plan_statement) as plan:
+        with patch.object(plan_cache, "plan_statement", wraps=plan_cache.plan_statement) as plan:
             for n in range(20, 30):
                 store.sql(sql.format(n))
 

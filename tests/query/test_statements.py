@@ -17,8 +17,8 @@ from crescando import errors
 from crescando.client.execution.handles import ReadHandle
 from crescando.client.transactions import write_paths
 from crescando.compute.statement.shape import with_options
-from crescando.query import executor
 from crescando.query.ddl.rendering import create_table_statement
+from crescando.query.runner import plan_cache
 from crescando.query.writes.subqueries import Subqueries
 from crescando.sql.lexer import TOKENS_MAX
 
@@ -245,7 +245,7 @@ def test_statements_are_parsed_once_and_share_the_shapes_of_the_table_api(store,
     store.table("t").select("s", "a > 3")
     store.sql("select x.s from t x where a > 4")
     store.sql(text, (1,))
-    monkeypatch.setattr(executor, "parsed_from", None)
+    monkeypatch.setattr(plan_cache, "parsed_from", None)
     assert store.sql(text, (2,)).rows() == [("x",)]
     # A translation is valid for one version of the table only.
     assert shapes[1:] == [with_options(structs.replace(shapes[0], names=-1), is_capped=True)] * 3

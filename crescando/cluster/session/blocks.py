@@ -106,7 +106,7 @@ class Blocks:
             if (block := self._blocks.get(key)) is None:
                 continue
             if not block.is_open:
-                self.own.require_core().follow(block.ended)
+                self.own.require_core().queue.follow(block.ended)
             elif block.owner.is_current():
                 return block
         return None
@@ -145,7 +145,7 @@ class Blocks:
         session, key, own = self._session, next(_KEYS), self.own.require_core()
         session.blocks = self
         executors = Executors(self._home) if session.root is session else self.own
-        transaction = (core := executors.require_core()).open(mode)
+        transaction = (core := executors.require_core()).control.open(mode)
         transaction.on_end = partial(self._end, key)
         try:
             if session.lock_use is not None:
@@ -153,8 +153,8 @@ class Blocks:
                 if core is own:
                     session.lock_use.unowned[key] = partial(_has_begun, weakref.ref(transaction), get_ident())
             if core is not own:
-                for each in own.queue_barrier():
-                    core.follow(each)
+                for each in own.queue.barrier():
+                    core.queue.follow(each)
                 owner = Ownership(key, partial(_abandon_later, weakref.ref(self), key))
                 self._blocks[key] = _Block(executors, transaction, owner)
         except BaseException:

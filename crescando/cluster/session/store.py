@@ -1260,7 +1260,7 @@ class Session:
         for each in self._subsessions.copy():
             each._send_queued()
         for core in self._blocks.cores():
-            core.wait_for_queue(None)
+            core.queue.wait(None)
         self._dispatcher.order.drain(None)
 
     @property

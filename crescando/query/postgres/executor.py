@@ -35,12 +35,7 @@ from crescando.query.describe import ParameterTypes, given_types
 from crescando.query.description import Description
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
-from crescando.query.executor import (
-    CACHED_LENGTH_MAX,
-    Executor,
-    UnbatchableError,
-    refuse_non_query,
-)
+from crescando.query.executor import Executor
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
 from crescando.query.postgres.errors import classified
 from crescando.query.postgres.handles import Answered, SentWrite, Submitted, TranslatedHandle, driven
@@ -58,6 +53,8 @@ from crescando.query.postgres.timeouts import (
     TimedHandle,
     timeout_of,
 )
+from crescando.query.runner.execution import UnbatchableError, refuse_non_query
+from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
@@ -177,8 +174,11 @@ class PostgresExecutor:
     """Executes the SQL of a session, a transaction or a pinned snapshot."""
 
     def __init__(self, executor: Executor) -> None:
-        self._executor, self._home = executor, executor.dispatcher.home
-        shared, self._lock_use = executor.dispatcher.root.shared, executor.dispatcher.root.lock_use
+        self._executor, self._plans = executor, executor.plans
+        self._queue, self._control = executor.queue, executor.control
+        dispatcher = self._control.dispatcher
+        self._home, self._lock_use = dispatcher.home, dispatcher.root.lock_use
+        shared = dispatcher.root.shared
         self._translations: _Translations = shared.get("postgres") or shared.setdefault(
             "postgres", _Translations()
         )
@@ -195,10 +195,10 @@ class PostgresExecutor:
     @property
     def clock(self) -> Clock:
         """The time zone and the search path that the next statement would see."""
-        return self._translations.clocks.of(self._executor.dispatcher)
+        return self._translations.clocks.of(self._control.dispatcher)
 
     def _clock(self, text: str) -> Clock:
-        clocks, dispatcher = self._translations.clocks, self._executor.dispatcher
+        clocks, dispatcher = self._translations.clocks, self._control.dispatcher
         path = (clock := clocks.of(dispatcher)).path
         # This cannot wait for the translation, since statements that are queued behind it need the schema.
         if not path.temporary and (TEMPORARY in path.items or _may_create_temporary(text)):
@@ -229,7 +229,7 @@ class PostgresExecutor:
         """See `RUNNING.awaits_caller`. A program may wait for its other connection to provoke a timeout."""
         if (use := self._lock_use) is None:
             return False
-        dispatcher = self._executor.dispatcher
+        dispatcher = self._control.dispatcher
         is_patient = timeout_s is None and type(dispatcher.timeout_s) is DefaultTimeout
         if is_patient and not any(timeout_of(dispatcher, each) for each in TIMEOUTS):
             return use.awaits_thread(thread, wait) or use.awaits_only_thread(thread, wait)
@@ -242,10 +242,10 @@ class PostgresExecutor:
             refuse_non_query()
         if isinstance(command, Control):
             if command.constraints:  # They are looked up on the search path.
-                return self._clock(text).run(self._executor.run_control, command, params, timeout_s)
-            return self._executor.run_control(command, params, timeout_s)
+                return self._clock(text).run(self._control.run, command, params, timeout_s)
+            return self._control.run(command, params, timeout_s)
         if isinstance(command, SetClock):
-            return self._translations.clocks.apply(self._executor.dispatcher, command)
+            return self._translations.clocks.apply(self._control.dispatcher, command)
         if command is not None:
             return self._apply(command)
         parameters = Parameters.of(text := requoted(text), params)
@@ -258,7 +258,7 @@ class PostgresExecutor:
         run.may_stream, run.may_write, run.is_blocking = may_stream, may_write, True
         perform = partial(self._perform, run, text, parameters)
         translating = self._timed if self._translations.has_timeouts else self._translating
-        return self._clock(text).run(self._executor.blocking, run, partial(translating, run, text, perform))
+        return self._clock(text).run(self._queue.blocking, run, partial(translating, run, text, perform))
 
     def _timed(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
         """Like `_translating`, under the ``statement_timeout``."""
@@ -275,7 +275,7 @@ class PostgresExecutor:
             n_affected: int = for_caller(
                 partial(self._awaits_thread, get_ident(), timeout_s),
                 self._clock(text).run,
-                self._executor.in_transaction,
+                self._control.in_transaction,
                 timeout_s,
                 lambda run: self._timed(run, text, partial(self._write_many, run, text, sets)),
             )
@@ -290,7 +290,7 @@ class PostgresExecutor:
         try:
             if (command := command_of(text)) is not None:
                 return self._submit_command(command, text, params)
-            dispatcher = self._executor.dispatcher
+            dispatcher = self._control.dispatcher
             may_time = self._translations.has_timeouts and not is_timed
             if may_time and (seconds := timeout_of(dispatcher, STATEMENT_TIMEOUT)):
                 return TimedHandle(dispatcher, seconds, self.submit(text, params, planned_for, is_timed=True))
@@ -315,26 +315,25 @@ class PostgresExecutor:
             raise self._classified(error, text) from None
 
     def _submit_command(self, command: Control | SetClock | Setting, text: str, params: Params) -> Any:
-        executor = self._executor
         if isinstance(command, Control):
             if command.constraints:
-                return self._clock(text).run(executor.submit_control, command, params)
-            return executor.submit_control(command, params)
+                return self._clock(text).run(self._control.submit, command, params)
+            return self._control.submit(command, params)
         if isinstance(command, SetClock):
-            self._translations.clocks.apply(executor.dispatcher, command)
+            self._translations.clocks.apply(self._control.dispatcher, command)
         elif (shown := self._apply(command)) is not None:
-            return Answered(executor.dispatcher, shown)
-        return StatementHandle(StatementRun(executor.dispatcher, 0.0), COMPLETED)
+            return Answered(self._control.dispatcher, shown)
+        return StatementHandle(StatementRun(self._control.dispatcher, 0.0), COMPLETED)
 
     def _apply(self, command: Setting) -> Answer | None:
         self._translations.has_timeouts |= command.timeout is not None
-        return command.apply(self._executor.dispatcher)
+        return command.apply(self._control.dispatcher)
 
     def _repeated(self, text: str, parameters: Parameters) -> Repeated | None:
         """Return the plan of a statement's latest execution, if that holds and nothing must run before."""
-        executor, dispatcher = self._executor, self._executor.dispatcher
-        known: Repeated | None = executor.cached(key_of(text, parameters))
-        if known is None or dispatcher is not self._home or not executor.is_idle:
+        dispatcher = self._control.dispatcher
+        known: Repeated | None = self._plans.cached(key_of(text, parameters))
+        if known is None or dispatcher is not self._home or not self._queue.is_idle:
             return None
         is_current = known.catalog is dispatcher.catalog()
         return known if is_current and known.clock is self._translations.clocks.of(dispatcher) else None
@@ -344,20 +343,20 @@ class PostgresExecutor:
         if not (parameters.oids and may_repeat(translated)) or self._repeated(text, parameters):
             return
         plan, clock = (
-            self._executor.kept_plan(translated.source, catalog),
+            self._plans.kept_plan(translated.source, catalog),
             self._translations.clocks.of(self._home),
         )
         _, zone, _, path = CLOCK.get()
         if plan is not None and plan.is_immediate and (clock.zone, clock.path) == (zone, path):
             known = Repeated(translated, plan, catalog, clock, takes_values(translated, parameters))
-            self._executor.cache(key_of(text, parameters), known)
+            self._plans.cache(key_of(text, parameters), known)
 
     def _submit(self, statement: Submitted) -> Any:
-        executor, dispatcher = self._executor, statement.dispatcher
+        dispatcher = statement.dispatcher
         if dispatcher.home is not dispatcher:
             started = self._start_in_transaction(statement) if dispatcher.is_transaction else None
             return self._enqueue(statement) if started is None else started
-        if executor.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
+        if self._queue.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
             try:
                 translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
                 if (started := self._start_at_once(translated, source, values)) is not None:
@@ -366,7 +365,7 @@ class PostgresExecutor:
             except StatementError:
                 pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
         start = partial(self._start, statement)
-        return executor.enqueue(
+        return self._queue.defer(
             dispatcher, lambda run: self._translating(run, statement.text, partial(start, run))
         )
 
@@ -377,8 +376,8 @@ class PostgresExecutor:
 
     def _start_in_transaction(self, statement: Submitted) -> TransactionStatement | None:
         """Start a statement and return its handle, or None if it needs the worker."""
-        executor, dispatcher = self._executor, statement.dispatcher
-        if not executor.is_idle or len(statement.text) > CACHED_LENGTH_MAX:
+        dispatcher = statement.dispatcher
+        if not self._queue.is_idle or len(statement.text) > CACHED_LENGTH_MAX:
             return None
         try:
             translated, source, values = self._bind(statement, dispatcher.catalog())
@@ -390,7 +389,7 @@ class PostgresExecutor:
         if started is None:
             return None
         complete = partial(self._complete, statement)
-        handle = TransactionStatement.of(executor, statement, translated, started, complete)
+        handle = TransactionStatement.of(self._queue, statement, translated, started, complete)
         self._latest = weakref.ref(handle)
         return handle
 
@@ -401,7 +400,7 @@ class PostgresExecutor:
 
     def _enqueue(self, statement: Submitted) -> StatementHandle:
         """Queue a statement, which the worker then completes."""
-        return self._executor.enqueue(statement.dispatcher, partial(self._complete, statement))
+        return self._queue.defer(statement.dispatcher, partial(self._complete, statement))
 
     def _complete(self, statement: Submitted, run: StatementRun) -> Any:
         def perform(catalog: Catalog) -> Any:
@@ -432,7 +431,7 @@ class PostgresExecutor:
             return self._describe(text, given)
 
     def _describe(self, text: str, given: ParameterTypes | None) -> Description:
-        self._executor.dispatcher.check_usable()
+        self._control.dispatcher.check_usable()
         if (command := command_of(text)) is not None:
             return Description((), command.columns if isinstance(command, Setting) else ())
         statement = numbered(text := requoted(text))
@@ -441,7 +440,7 @@ class PostgresExecutor:
         known = {keys.index(key): kind for key, kind in given_types(keys, given).items()}
         n_known = max(known, default=-1) + 1
         declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]
-        with self._executor.dispatcher.on_cached_catalog():
+        with self._control.dispatcher.on_cached_catalog():
             catalog = self._executor.catalog()
             translated = self._clock(text).run(
                 self._translations.translate_without_values, text, declared, catalog

@@ -14,22 +14,22 @@ from crescando.client.execution.handles import PENDING
 from crescando.client.futures.waiting import Steps
 from crescando.errors import CrescandoError, TableChangedError
 from crescando.query.execute.running import StatementHandle, StatementRun
-from crescando.query.executor import Executor
 from crescando.query.postgres.handles import Submitted, TranslatedHandle
+from crescando.query.runner.queue import StatementQueue
 from crescando.sql.postgres.statements import Translated
 
 
 class _Repetition:
     """The worker's job for one statement. `perform` translates and executes it."""
 
-    def __init__(self, executor: Executor, started: Any, perform: Callable[[StatementRun], Any]) -> None:
-        self._executor, self._started, self._perform = executor, started, perform
+    def __init__(self, queue: StatementQueue, started: Any, perform: Callable[[StatementRun], Any]) -> None:
+        self._queue, self._started, self._perform = queue, started, perform
         self.handle: StatementHandle | None = None
 
     def __call__(self, statement: Submitted) -> StatementHandle:
         """Queue the job, unless that has been done."""
         with statement.dispatcher.lock:
-            self.handle = self.handle or self._executor.enqueue(statement.dispatcher, self._run)
+            self.handle = self.handle or self._queue.defer(statement.dispatcher, self._run)
             return self.handle
 
     def _run(self, run: StatementRun) -> Any:
@@ -50,14 +50,14 @@ class TransactionStatement(TranslatedHandle, eq=False, weakref=True):
 
     @staticmethod
     def of(
-        executor: Executor,
+        queue: StatementQueue,
         statement: Submitted,
         translated: Translated,
         started: Any,
         perform: Callable[[StatementRun], Any],
     ) -> TransactionStatement:
         """Return the handle of a statement whose first attempt is `started`."""
-        dispatcher, repetition = statement.dispatcher, _Repetition(executor, started, perform)
+        dispatcher, repetition = statement.dispatcher, _Repetition(queue, started, perform)
         handle = TransactionStatement(dispatcher, started, translated, statement, repetition)
         return dispatcher.track(handle) if translated.is_write else handle
 

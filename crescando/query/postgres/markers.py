@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from crescando.errors import PostgresError
-from crescando.query.executor import CACHED_LENGTH_MAX
+from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.tokens import Token

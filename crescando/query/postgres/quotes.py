@@ -4,8 +4,8 @@ import re
 from functools import lru_cache
 
 from crescando.errors import PostgresError
-from crescando.query.executor import CACHED_LENGTH_MAX
 from crescando.query.postgres.markers import numbered
+from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import scan
 from crescando.sql.lexicon import BRACKETED

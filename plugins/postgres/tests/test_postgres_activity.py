@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from postgres_socket import wait_until
 
-from crescando.query.executor import READERS
+from crescando.query.runner.queue import READERS
 from tests.scale import quick_cases
 
 psycopg = pytest.importorskip("psycopg")

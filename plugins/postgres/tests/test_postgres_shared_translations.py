@@ -12,7 +12,7 @@ from test_postgres_dialect import _differences, _is_equal, _outcome, ours, refer
 
 import crescando
 from crescando.client.execution import dispatcher
-from crescando.query import executor
+from crescando.query.runner import plan_cache
 from crescando.sql import recent
 from crescando.sql.postgres import statements, translator, variants
 from crescando.sql.tree import Node
@@ -71,7 +71,7 @@ def both(ours, referee):  # noqa: F811
 @pytest.fixture
 def calls(monkeypatch):
     """The numbers of translations and plans of queries."""
-    counts, bound, plan = Counter(), statements.Statement.bound, executor.plan_statement
+    counts, bound, plan = Counter(), statements.Statement.bound, plan_cache.plan_statement
 
     def counted_bound(statement, *arguments):
         counts["translations"] += statement.kind == "query"
@@ -82,7 +82,7 @@ def calls(monkeypatch):
         return plan(*arguments)
 
     monkeypatch.setattr(statements.Statement, "bound", counted_bound)
-    monkeypatch.setattr(executor, "plan_statement", counted_plan)
+    monkeypatch.setattr(plan_cache, "plan_statement", counted_plan)
     return counts
 
 
@@ -140,13 +140,13 @@ def test_the_first_refresh_needs_no_translation_or_plan(both, calls, template):
 
 @pytest.mark.parametrize("template", SHARED)
 def test_a_shared_plan_takes_the_path_of_the_statement_as_written(both, monkeypatch, template):
-    plans, plan = [], executor.plan_statement
+    plans, plan = [], plan_cache.plan_statement
 
     def recorded(*arguments):
         plans.append(plan(*arguments))
         return plans[-1]
 
-    monkeypatch.setattr(executor, "plan_statement", recorded)
+    monkeypatch.setattr(plan_cache, "plan_statement", recorded)
     both[0].execute(f"EXPLAIN {filled(template, 11)} OFFSET 0")
     for n in (11, 12, 13):
         both[0].execute(filled(template, n) + " OFFSET 0")

@@ -10,7 +10,7 @@ import pytest
 from test_postgres_locks import connect, outcome
 
 from crescando.client.locks.table import LockTable
-from crescando.query.executor import READERS
+from crescando.query.runner.queue import READERS
 from tests.scale import full_only, quick_cases, quick_cover, scaled
 
 TABLES = """

@@ -14,7 +14,7 @@ from crescando.query.cut.fragments import Fragment
 from crescando.query.cut.reading import Reading
 from crescando.query.cut.remainder import Remainder
 from crescando.query.execute.analytic.compiler import QueryCompiler
-from crescando.query.executor import READERS
+from crescando.query.runner.queue import READERS
 from tests.composition.direct_scans import through_the_log
 from tests.query.cut.interleaving import before_each_read, reading_in_turn
 from tests.scale import quick_cover, scaled

@@ -18,8 +18,8 @@ from crescando.errors import (
     ReadFailedError,
     UnknownColumnError,
 )
-from crescando.query import executor
 from crescando.query.execute.joins import copies, scheduler, statistics
+from crescando.query.runner import plan_cache
 from crescando.spec import ClusterSpec
 from tests.scale import full_only, scaled
 from tests.sql import joins
@@ -151,7 +151,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
     asyncio.run(gather([98, 99]))
     while scheduler.JoinScheduler.of(store._dispatcher)._lanes:
         time.sleep(0.01)
-    monkeypatch.setattr(executor, "parsed_from", parse := Mock(wraps=executor.parsed_from))
+    monkeypatch.setattr(plan_cache, "parsed_from", parse := Mock(wraps=plan_cache.parsed_from))
     monkeypatch.setattr(backend, "submit_batch", submit := Mock(wraps=backend.submit_batch))
     monkeypatch.setattr(scheduler, "TURN_S", 60)  # A slow machine must not end the collection early.
     answers = asyncio.run(gather(range(64)))

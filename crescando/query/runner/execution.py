@@ -1,0 +1,139 @@
+"""Runs a plan to completion in the calling thread, which is the application's or a worker."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.sql_types import JustFetched
+from crescando.client.futures.procedures import run_procedure
+from crescando.client.futures.waiting import wait
+from crescando.client.locks.deadlocks import with_statement
+from crescando.client.memory.guard import ClientGuard
+from crescando.compute.functions import plugins
+from crescando.compute.statement.row_errors import LargeResultError
+from crescando.errors import QueryMemoryError, ReadFailedError, ReadLostError, StatementError
+from crescando.expressions.binder.template import Params
+from crescando.query.execute.direct import DECLINED, begin_directly, wait_for
+from crescando.query.execute.plans import SqlPlan
+from crescando.query.execute.running import StatementRun, verified
+from crescando.query.runner.plan_cache import LiftedPlan, shared_of
+from crescando.query.runner.planner import is_shared_join
+from crescando.query.runner.queue import Pending
+
+if TYPE_CHECKING:
+    pass
+
+
+class UnbatchableError(StatementError):
+    """The statement cannot take several sets of parameters in one request."""
+
+
+def execute(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+    """Run a plan and return its result. A query that skips the log is in `reading` while it waits."""
+    guard = ClientGuard(run.check_query)
+    if plan.is_write and not run.may_write:
+        refuse_non_query()
+    if plan.is_write and not plan.is_immediate:
+        procedure = partial(guard.run, _run_plan, reading, run, params, plan)
+        return run_procedure(with_statement(procedure), run.abandon)
+    try:
+        return guard.run(_run_plan, reading, run, params, plan.capped or plan)
+    except LargeResultError:
+        pass
+    return guard.run(plan.functions.run, _run_large, run, params, plan)
+
+
+def _run_plan(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+    if plan.may_scan:
+        if plan.has_run and (answer := _run_directly(reading, run, params, plan)) is not None:
+            return answer
+        plan.has_run = True
+    if plan.is_immediate or is_shared_join(shared_of(plan)):
+        return plan.run(run, params)
+    from crescando.query.ddl.statements import Definition
+    from crescando.query.ddl.waiting import running_ddl
+    from crescando.query.writes.validation import validating
+
+    run.is_ddl = plan.is_write and isinstance(plan, Definition)
+    if run.is_ddl and run.planned_for:
+        is_fetched = isinstance(run.planned_for, JustFetched)
+        verified(run.dispatcher.backend.catalog() if is_fetched else run.catalog(), run.planned_for)
+    if isinstance(plan, Definition):
+        if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
+            _take_snapshot(run)
+        with running_ddl(run, plan.parsed), validating(plan, run.dispatcher):
+            return plugins.Definitions().run(plan.run, run, params)
+    _take_snapshot(run)
+    with validating(plan, run.dispatcher):
+        if plan.functions:  # It may plan some parts again.
+            return plan.functions.run(plan.run, run, params)
+        return plan.run(run, params)
+
+
+def _run_directly(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+    """Execute a query without the log; return None if it needs that."""
+    run.check(is_change=False)
+    if (begun := begin_directly(plan, reader_for(run.dispatcher), params)) is None:
+        return None
+    direct, scan = begun
+    reading[scan] = run  # `close` waits for it, as for a read in the log.
+    try:
+        outcomes = wait_for(run, scan)
+    finally:
+        del reading[scan]
+    try:
+        return None if outcomes is None else direct.answer(outcomes, run)
+    except QueryMemoryError:
+        raise
+    except DECLINED:
+        return None
+
+
+def _run_large(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+    """Execute a query that has exceeded its cap."""
+    if run.may_stream:
+        return plan.stream_large(run, params)
+    try:
+        if (stream := plan.open_stream(run, params)) is not None:
+            return stream.read_all()
+    except QueryMemoryError:
+        raise
+    except ReadLostError, ReadFailedError:
+        pass  # An ordinary read needs no snapshot, and finds the failing row with the smallest key.
+    return plan.run(run, params)
+
+
+def write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
+    """Run a write for each set of parameters, and return the number of affected rows."""
+    from crescando.query.writes.base import WritePlan
+    from crescando.query.writes.equal_rows import RandomChange
+    from crescando.query.writes.parameter_sets import write_all
+
+    if isinstance(plan, LiftedPlan):
+        plan = plan.as_written(run.dispatcher)
+    if isinstance(plan, RandomChange) and not (plan.subqueries or plan.returning):
+        return sum(plan.run(run, params).affected for params in sets)
+    if not isinstance(plan, WritePlan) or (batch := plan.batch(run, sets)) is None:
+        raise UnbatchableError(
+            "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
+            "parameters; execute the statement once for each"
+        )
+    return write_all(run, plan, batch) if sets else 0
+
+
+def refuse_non_query() -> NoReturn:
+    """Refuse a statement for which the caller expects rows, before it has any effect."""
+    raise StatementError("only a query can be streamed; run other statements with sql()", sqlstate="42809")
+
+
+def reader_for(dispatcher: Dispatcher) -> Dispatcher:
+    """Return the session instead of its transaction, if a query can skip the log there."""
+    return dispatcher.home if dispatcher.home.reads_replica and dispatcher.may_bypass() else dispatcher
+
+
+def _take_snapshot(run: StatementRun) -> None:
+    """Let a transaction's first statement take its snapshot, even if it reads no stored table."""
+    if (begun := run.dispatcher.begin_query()) is not None:
+        wait(begun.outcome_steps(), run.left_s, what="the statement", flush=run.dispatcher.backend.flush)

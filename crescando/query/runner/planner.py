@@ -1,0 +1,65 @@
+"""Chooses the planner for a parsed statement: that of DDL, of writes or of queries."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeGuard
+
+from crescando.catalog.source_refusals import require_faithful
+from crescando.catalog.sources import gap_warnings
+from crescando.compute.functions import plugins
+from crescando.query.bind.binder import QueryBinder
+from crescando.query.cut import plan_select
+from crescando.query.execute.plans import PlanContext, SqlPlan
+from crescando.query.locks.query import LockingQuery
+from crescando.sql.tree import DEFINITIONS, WRITES
+from crescando.sql.writing_with import WRITING_WITH
+
+if TYPE_CHECKING:
+    from crescando.query.cut.plan import CutPlan
+    from crescando.query.cut.shared_join import SharedJoin
+
+
+def plan_statement(context: PlanContext) -> SqlPlan:
+    """Plan any statement but the EXPLAIN before it."""
+    return plugins.definitions().run(_plan_by_kind, context)
+
+
+def _plan_by_kind(context: PlanContext) -> SqlPlan:
+    tree = context.parsed.tree
+    if tree.key in DEFINITIONS:
+        from crescando.query.ddl.statements import plan_ddl
+
+        return plan_ddl(context)
+    if tree.key in WRITES:
+        from crescando.query.writes.planner import plan_write
+
+        return plan_write(context)
+    if tree.key == WRITING_WITH:
+        from crescando.query.writes.writing_with import WritingWith
+
+        return WritingWith(context, plan_statement)
+    context.parsed.own_tree()
+    binder = QueryBinder(context.parsed, context.catalog)
+    query = binder.plan(tree)
+    plan = (
+        LockingQuery(context, query) if binder.has_locks else plan_select(context, query, is_statement=True)
+    )
+    # A translation has its own checks and warnings.
+    if not binder.may_have_gaps or context.parsed.source is not None or context.parsed.is_explain:
+        return plan
+    for each in binder.may_have_gaps:
+        require_faithful(context.catalog, each)
+    warnings = gap_warnings(context.catalog, binder.may_have_gaps)
+    from crescando.query.execute.warned import WarnedQuery
+
+    return WarnedQuery(context, plan, warnings) if warnings else plan
+
+
+def is_cut(plan: SqlPlan) -> TypeGuard[CutPlan]:
+    """Return whether a plan is a `CutPlan`, without importing that class."""
+    return plan.is_cut
+
+
+def is_shared_join(plan: SqlPlan) -> TypeGuard[SharedJoin]:
+    """Return whether a plan is a `SharedJoin`, without importing that class."""
+    return plan.is_shared_join
