@@ -500,7 +500,7 @@ class BasicEngine(Protocol):
 
         Parameters
         ----------
-        operations : sequence of Operation, Operations, Interleaved or LoadStep
+        operations : sequence of Operation, Operations or LoadStep
             In ascending log position. Writes follow everything executed earlier, and reads
             follow every write executed earlier. The writes of a write batch are consecutive and
             share a position; if one is invalid, none is executed. Load steps are reported as

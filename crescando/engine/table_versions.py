@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 
 from crescando.compute.statement.load_steps import Begin, LoadStep, Stage
-from crescando.compute.statement.operations import Entry, Interleaved
+from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.shape import Kind
 
 
@@ -81,9 +81,7 @@ class TableVersions[V: TableVersion]:
     def before_executing(self, entries: Iterable[Entry]) -> None:
         """Preserve the current versions of the tables that a batch may change."""
         for entry in entries:
-            if isinstance(entry, Interleaved):
-                self.before_executing(entry.split())
-            elif isinstance(entry, LoadStep):
+            if isinstance(entry, LoadStep):
                 if not isinstance(entry.work, (Begin, Stage)):
                     self.before_change()
             elif entry.shape.kind is not Kind.READ and (

@@ -1,4 +1,4 @@
-"""Batches as a storage process hands them over: runs of columns, interleaved, and what stands alone."""
+"""Batches as a storage process hands them over: runs in columns, and single operations."""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -7,7 +7,7 @@ from random import Random
 import numpy as np
 
 from crescando.compute.statement.load_steps import LoadStep
-from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.shape import Kind, Operation, encode_call, encode_parameters
 from crescando.engine.decoding import read_calls, read_columns
 from crescando.roles.storage.scheduler.decoding import ShapeCache
@@ -38,34 +38,22 @@ def as_entries(operations: Sequence[Operation | LoadStep], random: Random) -> li
             entries.extend(together)
             continue
         operations = [each for each in together if isinstance(each, Operation)]
-        entries.append(_interleaved(operations, shapes, random))
+        for body, run in groupby(operations, lambda each: each.shape.encode()):
+            entries.extend(_as_run(list(run), body, shapes))
     return entries
 
 
-def _interleaved(some: Sequence[Operation], shapes: ShapeCache, random: Random) -> Entry:
-    by_shape: dict[bytes, list[int]] = {}
-    for place, operation in enumerate(some):
-        by_shape.setdefault(operation.shape.encode(), []).append(place)
-    parts, places = [], []
-    for body, own in by_shape.items():
-        parts.append(_part([some[place] for place in own], body, shapes))
-        places.append(2 * np.array(own) + random.choice((0, 1)))
-    if len(parts) == 1 and isinstance(parts[0], Operations):
-        return parts[0]
-    return Interleaved(tuple(parts), tuple(places))
-
-
-def _part(own: Sequence[Operation], body: bytes, shapes: ShapeCache) -> Operations | tuple[Operation, ...]:
+def _as_run(own: Sequence[Operation], body: bytes, shapes: ShapeCache) -> Sequence[Entry]:
     known, first = shapes.of(body), own[0]
     assert known is not None
     payloads = [encode_call(3, encode_parameters(each.shape, each.parameters)) for each in own]
     calls = read_calls(b"".join(payloads), offsets_of(list(map(len, payloads))))
     if known.layout is None or calls is None:
-        return tuple(own)
+        return own
     columns = read_columns(calls, np.arange(len(own)), known.layout)
     if columns is None:
-        return tuple(own)
+        return own
     at = np.array([each.position for each in own])
     number = np.array([each.number for each in own])
     scopes = (KeyRange(1, 1),), first.scope, (FULL_RING,)
-    return Operations(at, number, first.sender, first.shape, np.ones(len(own), np.int64), scopes, columns)
+    return [Operations(at, number, first.sender, first.shape, np.ones(len(own), np.int64), scopes, columns)]

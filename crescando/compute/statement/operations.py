@@ -80,35 +80,13 @@ class Operations(msgspec.Struct, frozen=True):
         ]
 
 
-class Interleaved(msgspec.Struct, frozen=True):
-    """Alternating runs of operations; `places` holds each part's indices in the combined order.
-
-    The store no longer creates it. Engines accept it for compatibility and split it at once.
-    """
-
-    parts: tuple[Operations | tuple[Operation, ...], ...]
-    places: tuple[I64, ...]
-
-    @property
-    def sender(self) -> ProcessId:
-        """The sender of all the operations."""
-        return self.split()[0].sender
-
-    def split(self) -> list[Operation]:
-        """Return the operations one by one, in order."""
-        operations = [
-            x for part in self.parts for x in (part.split() if isinstance(part, Operations) else part)
-        ]
-        return [operations[index] for index in np.argsort(np.concatenate(self.places)).tolist()]
-
-
 DataEntry = Operation | Operations
 """An entry that reads or writes table rows, as opposed to a load step."""
 
-Entry = DataEntry | LoadStep | Interleaved
+Entry = DataEntry | LoadStep
 
 
-def singles(entries: Iterable[DataEntry | Interleaved]) -> list[Operation]:
+def singles(entries: Iterable[DataEntry]) -> list[Operation]:
     """Flatten the entries of a batch into individual operations."""
     found: list[Operation] = []
     for entry in entries:
@@ -128,7 +106,7 @@ def last_position(entry: Entry) -> int:
     """Return the log position of an entry's last operation."""
     if isinstance(entry, (Operation, LoadStep)):
         return entry.position
-    return int(entry.position[-1]) if isinstance(entry, Operations) else entry.split()[-1].position
+    return int(entry.position[-1])
 
 
 @dataclass(slots=True)

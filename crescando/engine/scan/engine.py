@@ -43,7 +43,6 @@ from crescando.compute.statement.load_steps import Begin, Commit, LoadStep, Stag
 from crescando.compute.statement.operations import (
     DataEntry,
     Entry,
-    Interleaved,
     OperationArrays,
     Operations,
     by_shape,
@@ -966,7 +965,7 @@ class ScanEngine:
                 load_outcomes.append((entry, self._write_from_table(entry)))
                 continue
             if not isinstance(entry, LoadStep):
-                plain += entry.split() if isinstance(entry, Interleaved) else (entry,)
+                plain.append(entry)
                 continue
             if not isinstance(entry.work, (Begin, Stage)):
                 if plain:

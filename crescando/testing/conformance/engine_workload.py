@@ -11,7 +11,7 @@ from crescando.catalog.datatypes import TYPES
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.values import to_column
 from crescando.compute.statement.load_steps import LoadStep, LoadWork
-from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.shape import (
     Aggregate,
     Apply,
@@ -128,7 +128,7 @@ class EngineWorkload:
                     self.operation(*statement, self._random.choice((ranges, ranges[:1], ranges[-1:])))
                 )
             entries += self._write_batch(schema, ranges)
-            entries.append(self._lookups(schema, ranges))
+            entries += self._lookups(schema, ranges)
         return entries
 
     def reads(self, ranges: Scope) -> list[Operation]:
@@ -188,7 +188,7 @@ class EngineWorkload:
         operation = self.operation(*first, ranges)
         return [replace(operation, step=0), replace(operation, shape=shape, parameters=parameters, step=1)]
 
-    def _lookups(self, schema: TableSchema, ranges: Scope) -> Entry:
+    def _lookups(self, schema: TableSchema, ranges: Scope) -> list[Entry]:
         shape = replace(select_all(schema), where=Apply("=", (_KEY, Parameter(0, _INT)), DataType.BOOL))
         first = self._position + 1
         self._position += 4
@@ -198,6 +198,5 @@ class EngineWorkload:
             return Operations(first + indexes, first + indexes, _SENDERS[0], shape, scope, (ranges,), keys)
 
         if self._random.random() < 0.5:
-            return part(np.arange(4))
-        indexes = np.array([0, 2]), np.array([1, 3])
-        return Interleaved(tuple(map(part, indexes)), indexes)
+            return [part(np.arange(4))]
+        return [part(np.arange(2)), part(np.arange(2, 4))]

@@ -22,7 +22,7 @@ from typing import TypeGuard, TypeVar, cast
 
 from crescando.common.scopes import common, covers, cut, merged, subtract
 from crescando.compute.statement.load_steps import LoadStep
-from crescando.compute.statement.operations import Entry, Interleaved, Operations
+from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import (
     BucketSums,
@@ -645,9 +645,7 @@ def _replay(shadow: _Shadow, engine: Engine, operations_max: int) -> list[Result
 def writes_of(entries: Iterable[Entry]) -> Iterable[Entry]:
     """Yield the entries that are not reads, in order."""
     for entry in entries:
-        if isinstance(entry, Interleaved):
-            yield from writes_of(entry.split())
-        elif isinstance(entry, LoadStep) or entry.shape.kind is not _READ:
+        if isinstance(entry, LoadStep) or entry.shape.kind is not _READ:
             yield entry
 
 
