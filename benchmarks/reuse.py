@@ -1,10 +1,8 @@
 """Switches reuse off and reports it, so that a repeated statement costs as much as a new question."""
 
 from functools import cache
-from inspect import signature
 from typing import Any
 
-import crescando
 from benchmarks.report import progress
 
 
@@ -17,13 +15,13 @@ def announce() -> None:
 def without_reuse() -> dict[str, Any]:
     """Return the options for `crescando.open`."""
     announce()
-    # The application benchmark also runs the last release, which has no reuse.
-    return {"reuse": False} if "reuse" in signature(crescando.open).parameters else {}
+    return {"reuse": False}
 
 
 def no_reuse_setting(prefix: str = "") -> str:
     """Return the line for the table ``storages`` of a cluster file."""
-    return f"{prefix}reuse = false\n" if without_reuse() else ""
+    announce()
+    return f"{prefix}reuse = false\n"
 
 
 def no_reuse_flag() -> str:

@@ -15,7 +15,7 @@ from benchmarks.peers.databases.postgres_server import unavailable
 from benchmarks.report import markdown, progress
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "964656b"
+RELEASE, RELEASE_COMMIT = "0.8.0", "eacb3e0b"
 Results = dict[str, dict[str, dict[str, Any]]]
 
 TRANSACTIONAL = [name for name in WORKLOADS if name.startswith(("key", "two", "mix"))]
@@ -42,9 +42,10 @@ def released() -> Path | None:
     """Return a directory with the last release's package, or None outside a full Git clone."""
     # The release's kernel cache depends on this path, so one copy serves every checkout.
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    folder = cache / "crescando" / "releases" / RELEASE
+    folder = cache / "crescando" / "releases" / RELEASE_COMMIT
     if not (folder / "crescando").exists():
-        archive = subprocess.run(["git", "archive", RELEASE, "crescando"], cwd=ROOT, capture_output=True)
+        command = ["git", "archive", RELEASE_COMMIT, "crescando"]
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True)
         if archive.returncode:
             return None
         folder.mkdir(parents=True, exist_ok=True)
@@ -85,7 +86,7 @@ def report(results: Results, large: dict[str, dict[str, Any]]) -> None:
             )
     slower = ", ".join(f"{name} {rate(ours[name]) / rate(large[name]):.1f}x" for name in SCALED)
     print(f"\ntime at ten times the rows: {slower}")
-    for name, other in (("at ten times the rows", large), ("of 0.2.0", results.get(RELEASE))):
+    for name, other in (("at ten times the rows", large), (f"of {RELEASE}", results.get(RELEASE))):
         if other:
             print(f"memory {name}: {other['key-insert']['bytes'] / ours['key-insert']['bytes']:.2f}x")
 
@@ -112,7 +113,7 @@ def compare_release(release: Path, size: list[str], pairs: int) -> None:
         medians.append(statistics.median(ratios))
         rows.append([name, *rates, f"{medians[-1]:.2f}", f"{min(ratios):.2f}–{max(ratios):.2f}"])
     rows.append(["Geometric mean", "", "", f"{statistics.geometric_mean(medians):.2f}", ""])
-    print(markdown(("Workload", "Per second", "Version 0.2.0", "Ratio", "Range of pairs"), rows))
+    print(markdown(("Workload", "Per second", f"Version {RELEASE}", "Ratio", "Range of pairs"), rows))
 
 
 def draw(results: Results, path: Path) -> None:
@@ -147,7 +148,7 @@ def main() -> None:
     size = ["--rows", "20000", "--share", "0.1"] if quick else []
     if parsed.release:
         if (release := released()) is None:
-            parser.error(f"commit {RELEASE} is not in this clone; fetch the full history")
+            parser.error(f"commit {RELEASE_COMMIT} is not in this clone; fetch the full history")
         # A trial can be as short as 50 ms, so one pause would decide the median of three.
         compare_release(release, size if quick else ["--trials", "15"], 1 if quick else 6)
         return

@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from functools import cache, partial
+from importlib import import_module
+from importlib.util import find_spec
 from itertools import islice
 from typing import Any
 
@@ -20,8 +22,12 @@ import crescando
 from benchmarks.application.workloads import FOUR_INDEXES, MIX, OUTPUT, WORKLOADS, Call, Statement, flights
 from benchmarks.reuse import no_reuse_setting, without_reuse
 from crescando import agg
-from crescando.compute import kernels
-from crescando.compute.warming import warm_kernels
+
+# Release 0.8.0 runs this file too, and has these modules in other places.
+if find_spec("crescando.compute") is None:
+    kernels, warming = import_module("crescando.engine.kernels"), import_module("crescando.warming")
+else:
+    kernels, warming = import_module("crescando.compute.kernels"), import_module("crescando.compute.warming")
 
 Outcomes = list[tuple[Any, float]]
 """The result and the latency of each call."""
@@ -130,8 +136,8 @@ def open_peer(name: str, data: pa.Table, stack: ExitStack) -> Run:
 
 def open_store(name: str, data: pa.Table, stack: ExitStack) -> tuple[Run, Any]:
     """Load the flights into an embedded store with default settings, or a cluster of three processes."""
-    if warming := warm_kernels():
-        warming.join()
+    if compiler := warming.warm_kernels():
+        compiler.join()
     if name == "tls":
         from crescando.testing.acceptance import launched
 
@@ -185,8 +191,7 @@ def main() -> None:
             results[name] = measure(run, data, name, parsed.share, parsed.trials)
             if parsed.system == "embedded":
                 results[name]["bytes"] = sum(x.get("bytes", 0) for x in store.cluster.statistics().values())
-                # Version 0.1.0, which runs this file too, returns an object with a name.
-                results[name]["kernels"] = getattr(kernels.active(), "name", kernels.active())
+                results[name]["kernels"] = kernels.active()
     print(json.dumps(results))
 
 
