@@ -22,7 +22,10 @@ LEVEL = 12
 PREVIOUS_LEVEL = LEVEL - 1
 
 FIRST_LEVEL = 10
-"""The level of a Config or a peer that states none. The numbers below it are protocol versions."""
+"""The level of a Config or a peer that states none, which identifies release 0.7.0 so that it can be refused.
+
+The numbers below it are protocol versions.
+"""
 
 DISK_FORMATS = {11: 10, 12: 11}
 """The disk format of each supported level."""

@@ -76,7 +76,7 @@ _Address = TypeVar("_Address", tuple[str, int], str)
 _NO_ENCODING: tuple[Any, bytes] = object(), b""
 
 _RENEW = b"renew"
-"""The body of a ping that asks the dialler for a successor. Release 0.7.0 ignores it."""
+"""The body of a ping that asks the dialler for a successor."""
 
 
 class SocketTransport(NetworkTransport):

@@ -9,8 +9,9 @@ from crescando.cluster.nodes.clusterfile import NodeEntry
 from crescando.cluster.nodes.discovery import NodeReply, Survey
 from crescando.cluster.nodes.launch.rolling import SETTLE_S, RollingRestart, cluster_readiness, wait_for
 from crescando.cluster.nodes.monitor.health import Health
+from crescando.cluster.nodes.monitor.versions import Versions
 from crescando.errors import PluginError, SpecError
-from crescando.levels import LEVEL, VERSION
+from crescando.levels import LEVEL, PREVIOUS_LEVEL, VERSION, release_of
 from crescando.roles.protocol.discovery import NodeState
 from crescando.routing.control import Finalize
 
@@ -23,12 +24,14 @@ def upgrade_nodes(rolling: RollingRestart, *, starts_nodes: bool) -> None:
     """
     health, _ = wait_for(rolling.fetch_health, min(SETTLE_S, rolling.timeout_s))
     _refuse_later_release(health)
+    _refuse_unsupported_release(health.versions)
     stopped = _stopped_on_one_host(health) if starts_nodes else []
     for entry in stopped[:1] if rolling.by_host else stopped:
         rolling.restart(entry)
     if stopped or all(node.described or node.is_removed for node in health.nodes):
         # The host that an interrupted run has restarted may still be catching up.
         health, _ = wait_for(rolling.fetch_health, rolling.timeout_s)
+        _refuse_unsupported_release(health.versions)
     if reason := cluster_readiness(health):
         raise SpecError(f"refusing to upgrade: {reason}; retry when 'crescando status --wait' succeeds")
     outdated = [x.entry for x in health.nodes if x.described is not None and x.described.version != VERSION]
@@ -52,6 +55,21 @@ def _refuse_later_release(health: Health) -> None:
                 f"{node.entry.node} runs crescando {node.described.version}, but this command is of "
                 f"{VERSION}; use the later version, or roll back with: crescando restart --rolling"
             )
+
+
+def _refuse_unsupported_release(versions: Versions) -> None:
+    """Refuse a cluster or a client that is two releases behind, since this release cannot serve either."""
+    previous, unsupported = release_of(PREVIOUS_LEVEL), release_of(PREVIOUS_LEVEL - 1)
+    if versions.level is not None and versions.level < PREVIOUS_LEVEL:
+        raise SpecError(
+            f"refusing to upgrade: the cluster is still at version {release_of(versions.level)}; with "
+            f"crescando {previous}, first run 'crescando upgrade' and then 'crescando upgrade finalize'"
+        )
+    if clients := versions.clients.get(unsupported):
+        raise SpecError(
+            f"refusing to upgrade: these clients run crescando {unsupported}, which {VERSION} does not "
+            f"support: {', '.join(clients)}; first upgrade them to {previous}"
+        )
 
 
 def _stopped_on_one_host(health: Health) -> list[NodeEntry]:

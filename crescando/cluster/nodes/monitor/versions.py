@@ -21,7 +21,7 @@ class Versions:
     supported_level : int
         The highest level that the release of any node supports.
     nodes, clients : dict
-        The names for each version. Routers of version 0.7.0 report no clients.
+        The names for each version.
     """
 
     level: int | None
