@@ -10,8 +10,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-COMMITS = {"0.6.0": "75d3f3b9", "0.7.0": "bc4c9d56", "0.8.0": "eacb3e0b"}
-"""The last commit of each release that serves as an oracle."""
+COMMITS = {"0.8.0": "eacb3e0b"}
+"""The last commit of the previous release, which serves as the oracle."""
 
 TODAY = "today"
 

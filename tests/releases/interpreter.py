@@ -111,10 +111,7 @@ class Run:
         self.fetch(len(self.readers) - 1, 1)
 
     def pages(self, kind, sql):
-        if kind in ("stream", "arrow") and not hasattr(self.store, "stream"):
-            rows = self.store.sql(sql).rows()  # Release 0.6.0 has only whole results.
-            yield from (rows[start : start + BATCH_ROWS] for start in range(0, len(rows), BATCH_ROWS))
-        elif kind == "stream":
+        if kind == "stream":
             for page in self.store.stream(sql):
                 yield page.rows()
         elif kind == "arrow":

@@ -11,8 +11,9 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.releases.checkouts import COMMITS, TODAY, environment_of
+from tests.releases.checkouts import TODAY, environment_of
 from tests.releases.interpreter import QUERIES, WRITES
+from tests.releases.workers import PREVIOUS
 
 INTERPRETER = Path(__file__).with_name("interpreter.py")
 SIZES = [(30_000, 400), (65_000, 0), (66_000, 50), (150_000, 0), (150_000, 100), (450_000, 0), (450_000, 100)]
@@ -28,7 +29,7 @@ def generate(seed):
     table_mib = ((n_rows + 30_000) * (max(width, 8) + 24) >> 20) + 4
     steps = [["open"], *[["fill"]] * (limit == "full")]
     n_readers = rng.choice([1, 1, 2])
-    # Release 0.6.0 had no streams, and they do not outlive a served store.
+    # Streams do not outlive a served store.
     readers = CURSORS if place == "served" else [*CURSORS, "stream", "arrow"]
     steps += [["declare", rng.choice(readers), rng.choice(sorted(QUERIES))] for _ in range(n_readers)]
     events = []
@@ -78,13 +79,15 @@ def run(program, environment):
     return Outcome(n_steps, lines[-1] if len(lines) > n_steps else done.stderr[-500:] or "no output")
 
 
-def regression(program, releases=tuple(COMMITS), tested=TODAY):
-    """Describe a step that succeeds in one of the `releases` but not in the `tested` one, or return None."""
-    outcome = run(program, environment_of(tested))
+def regression(program, environment=None):
+    """Describe a step that succeeds in the previous release but not today, or return None.
+
+    `environment` selects other code to test than today's.
+    """
+    outcome = run(program, environment or environment_of(TODAY))
     if outcome.error.startswith("WrongRowsError"):
         return outcome.error
     # A program that succeeds needs no oracle.
-    for release in releases if outcome.error else ():
-        if run(program, environment_of(release)).n_steps > outcome.n_steps:
-            return f"{program['steps'][outcome.n_steps]} succeeds in {release}, but raises {outcome.error}"
+    if outcome.error and run(program, environment_of(PREVIOUS)).n_steps > outcome.n_steps:
+        return f"{program['steps'][outcome.n_steps]} succeeds in {PREVIOUS}, but raises {outcome.error}"
     return None

@@ -1,4 +1,4 @@
-"""Whatever succeeds in an earlier release succeeds today."""
+"""Whatever succeeds in the previous release succeeds today."""
 
 import os
 
@@ -6,6 +6,7 @@ import pytest
 
 from tests.releases.checkouts import TODAY, environment_of
 from tests.releases.programs import generate, regression, run
+from tests.releases.workers import PREVIOUS, planted_environment
 from tests.scale import scaled
 
 N_SEEDS = int(os.environ.get("CRESCANDO_RELEASE_SEEDS", 100))
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", scaled(range(6), range(N_SEEDS)))
-def test_a_program_succeeds_as_in_the_earlier_releases(seed):
+def test_a_program_succeeds_as_in_the_previous_release(seed):
     program = generate(seed)
     assert regression(program) is None, program
 
@@ -30,6 +31,10 @@ def test_a_cursor_outlives_the_process_with_its_rows(place):
     assert run(killed_holder(place), environment_of(TODAY)).error == ""
 
 
-@pytest.mark.parametrize("place", scaled(["shared"], ["shared", "served"]))
-def test_the_cursor_that_release_0_7_0_loses_is_found(place):
-    assert "succeeds in 0.6.0" in regression(killed_holder(place), releases=["0.6.0"], tested="0.7.0")
+def test_a_planted_loss_of_a_cursor_is_found(tmp_path):
+    docstring = '"""Return up to `size` rows."""\n'
+    edit = "dbapi/connection.py", docstring, f'{docstring}        raise ProgrammingError("planted")\n'
+    program = killed_holder("shared") | {"n_rows": 1_000}
+    found = regression(program, planted_environment(tmp_path, [edit]))
+    assert f"succeeds in {PREVIOUS}" in found
+    assert "planted" in found

@@ -40,3 +40,10 @@ def planted(folder, edits):
         assert code.count(old) == 1, f"{path} of release {PREVIOUS} must contain {old!r} once"
         (package / path).write_text(code.replace(old, new))
     return folder
+
+
+def planted_environment(folder, edits):
+    """Return the environment of a process that imports the previous release with `planted` changes."""
+    environment = environment_of(PREVIOUS)
+    paths = [str(planted(folder, edits)), environment["PYTHONPATH"]]
+    return environment | {"PYTHONPATH": os.pathsep.join(paths)}

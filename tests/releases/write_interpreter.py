@@ -107,7 +107,7 @@ def run(program):
     workers = []
     for number, options in enumerate(program["transactions"]):
         session = store.session(f"worker{number}") if program["has_own_clients"] else store
-        if hasattr(session.locking, "idle_s"):  # Earlier releases end a transaction that is idle.
+        if hasattr(session.locking, "idle_s"):  # Release 0.8.0 ends a transaction that is idle.
             session.locking.idle_s = TIMEOUT_S
         workers.append(Worker(session, options))
     steps = []

@@ -8,7 +8,8 @@ import tempfile
 from pathlib import Path
 
 from crescando.client.transactions import write_paths
-from tests.releases.checkouts import COMMITS, TODAY, environment_of
+from tests.releases.checkouts import TODAY, environment_of
+from tests.releases.workers import PREVIOUS
 from tests.releases.write_interpreter import PYTHON_FORMS, SCHEMAS, STATEMENTS
 
 INTERPRETER = Path(__file__).with_name("write_interpreter.py")
@@ -60,24 +61,24 @@ def generate(seed):
     }
 
 
-def errors_in(release, program):
+def errors_in(environment, program):
     """Return the errors of the transactions that have not committed. A wrong sum fails the run itself."""
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, INTERPRETER, json.dumps(program)]
         done = subprocess.run(
-            command, cwd=folder, env=environment_of(release), capture_output=True, text=True, timeout=600
+            command, cwd=folder, env=environment, capture_output=True, text=True, timeout=600
         )
-    assert done.returncode == 0, f"{release}: {done.stderr[-2000:]}"
+    assert done.returncode == 0, done.stderr[-2000:]
     return [each for each in json.loads(done.stdout) if each is not None]
 
 
-def regression(program, releases=tuple(COMMITS), tested=TODAY):
-    """Describe the errors if one of the `releases` commits more transactions than the `tested` one.
+def regression(program, environment=None):
+    """Describe the errors if the previous release commits more transactions than today's code.
 
     Only their number counts, since either of two conflicting transactions may be the one that fails.
+    `environment` selects other code to test than today's.
     """
-    errors = errors_in(tested, program)
-    for release in releases if errors else ():
-        if len(errors_in(release, program)) < len(errors):
-            return f"more transactions commit in {release}: {errors}"
+    errors = errors_in(environment or environment_of(TODAY), program)
+    if errors and len(errors_in(environment_of(PREVIOUS), program)) < len(errors):
+        return f"more transactions commit in {PREVIOUS}: {errors}"
     return None
