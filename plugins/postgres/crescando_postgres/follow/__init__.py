@@ -12,7 +12,8 @@ this order, in which each imports only earlier ones:
 7. `copying`: copying tables from a snapshot.
 
 `problems` and `status` define the errors and reports that all of them use. `preflight` implements `check`,
-`verification` implements `verify`, and `command` has the command-line options.
+`verification` implements `verify`, and `command` has the command-line options. The changes are committed by
+`crescando_postgres.mirror`.
 
 These properties of a source shape the design:
 
