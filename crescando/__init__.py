@@ -16,28 +16,23 @@ that. Each has its abstract interface in a module ``base``, and plug-ins can rep
 - ``routing``: the processes that receive each message (``destset``, ``apply`` and ``suspects``).
 - ``engine``: the rows and their shared scans, in NumPy, numexpr and numba.
 
-``composition`` is the composition root: it selects an implementation of each layer and builds the processes.
-``roles`` has the state machines of clients, storage processes and supervisors, ``protocol`` their messages,
-and ``runtime`` the event loop that runs them.
+``composition`` is the composition root: it selects an implementation of each layer, builds the processes and
+runs them on an event loop. ``roles`` has the state machines of clients, storage processes and supervisors,
+and ``locking`` those that grant locks.
 
 A statement reaches that core through these packages, in this order:
 
-- ``cluster``: `open` and `connect`.
-- ``session``: the objects that they return, such as `Store`.
-- ``sql``, ``expressions`` and ``query``: the parser, the type checker, and the planner with its executors.
-- ``transactions``: buffered writes, row locks and commits.
-- ``client``: the table API, and the requests and handles in the caller's thread.
-- ``backend``: the passage from that thread to the event loop, on which ``roles.client`` runs.
+- ``cluster``: `open` and `connect`, and the sessions that they return. It also runs and administers nodes.
+- ``sql``, ``query`` and ``expressions``: the parser, the planner with its executors, and the type checker.
+- ``client``: the table API, transactions, and the requests and handles in the caller's thread.
 
 The other packages are:
 
-- Definitions: ``catalog`` and ``datatypes``, with the modules ``schema`` and ``spec``.
-- Storage: ``durability`` (log and checkpoints), ``backups``, ``memory`` (its limit), and ``warming``, which
-  compiles the kernels.
-- Operations: ``nodes`` (servers and their launcher), ``administration`` (moves and status) and ``dashboard``.
-- Applications: ``cli``, ``dbapi``, ``spark``, ``files``, ``demo``, and ``mirror``, which applies the changes
-  of another database.
+- Libraries: ``compute`` (columns, functions and kernels), ``catalog`` (definitions and types) and ``common``.
+- Applications: ``tools`` (the command line and the demo), ``dbapi``, ``spark`` and ``files``.
 - ``testing``: the simulator, and conformance suites for plug-ins.
+
+``docs/developers/internals/architecture.md`` shows their order, and follows a write and a join through them.
 """
 
 from __future__ import annotations

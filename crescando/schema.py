@@ -280,7 +280,7 @@ def select_partition(choice: Partition | Choice | None) -> Partition:
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True):
-    """Narrows a table's lock to deletes, the writes of some `columns`, by id, and possibly inserts.
+    """Narrows a catalog lock to deletes, the writes of some `columns`, by id, and possibly inserts.
 
     `rows` can have the encoded shape and parameters of a read. Even those writes then pass if they prove
     that none of their rows matches it, before or after.

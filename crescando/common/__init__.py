@@ -1,8 +1,9 @@
 """Private modules that several layers use. This package imports nothing itself.
 
-- Living in an application's process: `clock`, `dates`, `threads`, `signals`, `logs`, `forks` and `cgroups`.
+- Living in an application's process: `clock`, `dates`, `threads`, `signals`, `logs`, `forks`, `children` and
+  `cgroups`.
 - Values that cross the layers: `scopes` and `segment_format`.
-- Small tools: `arguments`, `paths`, `slices` and `timers`.
+- Small tools: `paths`, `slices`, `text` and `timers`.
 
 The store shares its process with an application, so all layers follow these rules:
 

@@ -1,7 +1,9 @@
 """The storage engine interface, and the code that both built-in engines share.
 
+The statements that an engine executes, and its columns, expressions and kernels, are in `crescando.compute`.
+
 Entry point: `base.BasicEngine` and its capabilities; `KvEngine` over a `RowStore` for simple back ends.
-Reading order: statement, functions, base, plugin, validate, plan, then kv (the reference) and scan.
+Reading order: base, plugin, validate, plan, then kv (the reference) and scan.
 """
 
 from importlib import import_module

@@ -1,6 +1,6 @@
-"""Decide when the waits for locks in the Config end.
+"""Decide when the waits for the locks in the catalog end. The catalog is part of the Config.
 
-Advisory locks promise exclusion without validation, and storage enforces table locks and fences. Their
+Advisory locks promise exclusion without validation, and storage enforces catalog locks and fences. Their
 holders are therefore in the log, whichever release their client has, and only their waiters are here.
 """
 
@@ -14,7 +14,7 @@ from crescando.schema import TableSchema
 from crescando.types import ProcessId
 
 TURN_S = 0.1
-"""How long the waiters that a table's lock has released can use it before the next one locks it."""
+"""How long the waiters that a catalog lock has released can use it before the next one locks it."""
 
 
 class LoggedState(Protocol):
@@ -59,7 +59,7 @@ class Turns:
 
 
 def holder_of(wait: LoggedWait, state: LoggedState) -> ProcessId | None:
-    """Return the client whose lock in the Config keeps a wait from ending."""
+    """Return the client whose catalog lock or advisory lock keeps a wait from ending."""
     lock: LoggedLock = wait.lock
     assert isinstance(wait.holder, RemoteHolder)
     if isinstance(lock, NamedKey):

@@ -1,1 +1,1 @@
-"""Programs on top of a store: the command line and the demo."""
+"""Programs on top of a store: the command line (`cli`) and the `demo`."""

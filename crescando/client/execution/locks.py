@@ -1,6 +1,6 @@
-"""Table locks, which stop the writes and the DDL of all sessions while rows are validated or copied.
+"""Catalog locks, which stop the writes and the DDL of all sessions while rows are validated or copied.
 
-A lock is the field `locked_by` in the catalog. A locked table keeps its version, so that version identifies
+A catalog lock is a table's field `locked_by`. A locked table keeps its version, so that version identifies
 one acquisition: whatever its holder submits for that version is refused once the lock is lost.
 
 Its waiters are in the lock manager, which watches the catalog.

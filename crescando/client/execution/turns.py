@@ -1,4 +1,4 @@
-"""Keep the sessions that lock a table in the catalog from overtaking a retry without bound.
+"""Keep the sessions that take a table's catalog lock from overtaking a retry without bound.
 
 Each such lock gives the table new versions, which outdate the attempts in flight. A retry therefore takes a
 *turn* at the table, a shared lock in the lock manager. A session waits for the turns of others before it
@@ -14,7 +14,7 @@ For example, session A repeats a large update of a parent table, while B inserts
 Invariants:
 
 - A session with a turn does not wait for those of others, which have been overtaken as it has.
-- No session waits for turns while its client has a request queued for the table's lock. That request can be
+- No session waits for turns while its client has a request queued for the catalog lock. That request can be
   the retry itself, which would then wait for the session until its turn expires.
 - A turn ends after `TURN_S`, or after as long as its retry has already taken. It therefore causes no
   deadlock, and successive turns become long enough for any attempt.

@@ -265,7 +265,7 @@ def _unite(coverage: Coverage, further: Coverage) -> None:
 
 
 def _add_unrecorded(state: LockState, names: Sequence[Name], requester: object, coverage: Coverage) -> None:
-    """Add the ordinary locks in this client, which the manager omits if their holder has too many."""
+    """Add the explicit locks in this client, which the manager omits if their holder has too many."""
     with state.mutex:
         strongest = state.queues.restate(names, requester)
     state.wake()

@@ -1,11 +1,11 @@
-"""The locks of a transaction on more rows than it can list, and how other transactions observe them.
+"""Implicit locks: those on more rows than a holder can list, and how other transactions observe them.
 
 Where a client grants the locks itself, a requester first has the holder examine its names. The holder takes
-those that it covers as ordinary locks, so that waits, deadlocks and NOWAIT work as for any row.
+those that it covers as explicit locks, so that waits, deadlocks and NOWAIT work as for any row.
 
 Where the manager grants them, the requester locks first and has the names examined afterwards, while the
 holder announces a statement first and lists the locks of others afterwards. So at least one sees the other.
-The ordinary locks that exceed the manager's limits are examined in the same way.
+The row locks that exceed the manager's limits are examined in the same way.
 
 A holder that has finished waiting takes a covered name although the requester has it, and the requester then
 releases it and waits. Before that, the name may be another transaction's. The requester therefore releases it

@@ -80,7 +80,7 @@ class Requester(ClientHolder):
     _received: frozenset[Name] = frozenset()
     """The implicit locks that are becoming explicit, which no rollback to a mark releases."""
     _unrecorded: frozenset[int] = frozenset()
-    """The tables whose markers also stand for ordinary locks."""
+    """The tables whose markers also stand for row locks that only this client records."""
 
     def __init__(self, table: LockTable, settings: LockSettings, party: Party) -> None:
         super().__init__(party)
@@ -398,16 +398,16 @@ class Requester(ClientHolder):
         yield from self._await(wait)
         return True
 
-    # Locks in the Config.
+    # Locks in the catalog.
 
     def own_logged(self, tables: Container[int]) -> None:
-        """Declare a live view of the tables that the transaction has locked in the Config."""
+        """Declare a live view of the tables whose catalog locks the transaction holds."""
         with self.table.mutex:
             if not self._is_closed:
                 self.table.logging[self] = tables
 
     def await_logged(self, lock: LoggedLock, table: TableSchema | None = None) -> Steps[None]:
-        """Wait for a lock in the Config, which may be that of a `table`."""
+        """Wait for an advisory lock in the catalog, or for the catalog lock of a `table`."""
         if self.before_waiting is not None:
             self.before_waiting()
         waiter = Waiter(table=table)

@@ -112,7 +112,7 @@ class Waiter:
     reply : Granted or None
         The manager's, if that has decided the request.
     table : TableSchema or None
-        The one whose lock in the Config it waits for.
+        The table whose catalog lock it waits for.
     is_logged : bool
         Whether it has been reported as a long wait.
     """
@@ -195,7 +195,7 @@ class LockState:
     fence_holders : set
         Its transactions that have large writes.
     logging : dict
-        The holders that can have locks in the Config, each with a live view of those tables' ids.
+        The holders that can have catalog locks, each with a live view of those tables' ids.
     """
 
     def __init__(self, backend: LockLink) -> None:
@@ -221,7 +221,7 @@ class LockState:
                     each.examined = set()
 
     def owner_of(self, table: int) -> Holder | None:
-        """Return the holder whose transaction has locked a table in the Config."""
+        """Return the holder whose transaction has the catalog lock of a table."""
         return next((holder for holder, tables in self.logging.items() if table in tables), None)
 
     def wake(self) -> None:

@@ -92,7 +92,7 @@ class LockTable(LockState):
         self.unlocked_writes: dict[int, int] = {}
         self.replies: dict[int, Granted] = {}
         self._wanted_tables: set[int] = set()
-        """The tables for whose lock in the Config others have waited."""
+        """The tables for whose catalog lock others have waited."""
         self._locked_ids: dict[int, int] = {}
         """By `stable_id`, the id with which a table was last passed to `take_wanted`."""
         self.on_lost: Callable[[], None] = lambda: None
@@ -239,7 +239,7 @@ class LockTable(LockState):
         return party is not wait.holder.party and any(each.party is party for each in holders)
 
     def watch(self, table: TableSchema, timeout_s: float) -> LoggedWait:
-        """Begin a wait for a change of a table's lock in the Config, for a caller that holds no locks."""
+        """Begin a wait for a change of a table's catalog lock, for a caller that holds no locks."""
         wait = LoggedWait(ClientHolder(Party()), TableState.of(table), since_s=time.monotonic())
         wait.context = Waiter(table=table)
         with self.mutex:
@@ -248,7 +248,7 @@ class LockTable(LockState):
         return wait
 
     def take_wanted(self, table: TableSchema) -> int | None:
-        """Before locking a table in the Config, return its id at the last time if others then had to wait."""
+        """Before taking a catalog lock, return the table's id at the last one, if others had to wait then."""
         self.open()
         with self.mutex:
             last = self._locked_ids.get(table.stable_id)

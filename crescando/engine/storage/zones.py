@@ -1,11 +1,20 @@
-"""The least and the greatest keys of each *zone*, a run of `ZONE_ROWS` rows of a segment.
+"""Zone maps: the least and the greatest values in each *zone*, a run of `ZONE_ROWS` rows of a segment.
 
-A scan computes these *ends* (`kernels.zones`) of a column when it first needs them, and leaves them for later
-ones. An update only records its zone and its *version*, the count of the column's updates. A scan of any
-version, in any thread, therefore knows which zones to read again. Ends ignore NULL, but not tombstones.
+A scan skips the zones that cannot satisfy its predicate. Values are compared by their sort *keys*, which are
+64-bit integers. The *ends* of a zone are its d least and its d greatest keys (see `kernels.zones`). Ends of
+*depth* d = 1 are its *bounds*. Deeper ends serve a nearly sorted column, whose bounds a few stray rows widen.
 
-A segment and its snapshots share a `Zones` for as long as no row moves and no code changes. Checkpoints use
-the versions too, to find the columns that have changed.
+A scan computes the ends of a column when it first needs them, and caches them. An update leaves the cache
+alone, and only records its zone and the column's new *version*, which counts the column's updates. For
+example, the cache is of version 4, and update 5 changes a row of zone 2. A scan of version 5 then reads
+zone 2 again, and takes the other ends from the cache. That works for a scan of any version, in any thread.
+
+Invariants:
+
+- Ends ignore NULL, but include deleted rows.
+- A segment and its snapshots share one `Zones` until a row moves or a column's codes change.
+
+Checkpoints also use the versions, to find the columns that have changed.
 """
 
 from collections.abc import Iterable
@@ -25,37 +34,40 @@ DELETIONS = 1 << 32
 """Deletions are recorded as the updates of a column with this id."""
 
 _DECODED_ZONES = 16
-"""Zones that are decoded at a time, which keeps them in the cache."""
+"""How many zones are decoded at a time, so that their keys stay in the processor's cache."""
 
 
 @dataclass(slots=True)
 class _Computed:
+    """The cached ends of the first `n_rows` rows of one version of a column."""
+
     version: int
     n_rows: int
     ends: I64
     keys: range | None = None
-    """From the least key of all zones to the greatest, once that has been needed."""
+    """The range from the least to the greatest key of all zones, or None until `Zones.extent` needs it."""
 
 
 class Zones:
-    """The known bounds of a segment's columns, and the last update of each zone."""
+    """The cached ends of a segment's columns, and the version that last updated each zone."""
 
     def __init__(self, row_order: object = None) -> None:
         self.row_order = row_order or object()
-        """Stays the same, and the versions keep counting, for as long as no row moves."""
+        """A token for the order of the rows. The next `Zones` inherits it, unless rows have moved."""
         self.identity = object()
-        """Stands for it without retaining its memory."""
+        """A token for this object, which a cache can use as a key without keeping the ends in memory."""
         self._computed: dict[tuple[int, int], _Computed] = {}
-        """By column and depth."""
+        """The cached ends, by column and depth."""
         self._updated: dict[int, dict[int, int]] = {}
+        """The version of the last update, by column and zone."""
 
     @property
     def n_bytes(self) -> int:
-        """The memory of the bounds."""
+        """The size of the cached ends."""
         return sum([each.ends.nbytes for each in list(self._computed.values())])
 
     def drop_bounds(self) -> None:
-        """Free the bounds until a scan needs them again."""
+        """Free the cached ends. The next scan that needs them computes them again."""
         self._computed = {}
 
     def note_update(self, column: int, zones: Iterable[int], version: int) -> None:
@@ -69,7 +81,7 @@ class Zones:
         return [zone for zone, last in self._updated.get(column, {}).copy().items() if last > version]
 
     def has_bounds(self, column: int) -> bool:
-        """Return whether the bounds of some version are known, so that few zones should need reading."""
+        """Return whether any version of a column has cached bounds, which are then cheap to refresh."""
         return (column, 1) in self._computed
 
     def excludes(self, column: int, version: int, n_rows: int, key: int) -> bool:
@@ -80,7 +92,7 @@ class Zones:
         return key not in self.extent(column, 1, known.ends)
 
     def extent(self, column: int, depth: int, ends: I64) -> range:
-        """Return a range that includes some result of `ends`."""
+        """Return a range that includes all keys in `ends`, which is a result of the method of that name."""
         known = self._computed.get((column, depth))
         if known is None or not (ends is known.ends or ends.base is known.ends):
             return _extent(ends)
@@ -95,7 +107,7 @@ class Zones:
     def ends(
         self, column: int, depth: int, version: int, data: ColumnData, valid: BitColumn | None, n_rows: int
     ) -> I64:
-        """Return a row of ends for each zone of one version. They are those of exactly its first `n_rows`."""
+        """Return the ends of the first `n_rows` rows of a version of a column, as one array row per zone."""
         known, n_zones = self._computed.get((column, depth)), -(-n_rows // ZONE_ROWS)
         if known is None:
             known = _Computed(version, 0, np.zeros((0, 2 * depth), np.int64))
@@ -132,7 +144,7 @@ def _runs(zones: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def _fill_bounds(bounds: I64, keys: I64, valid: Mask | None) -> None:
-    """Compute ends of depth 1. A zone of NULLs gets a low above its high."""
+    """Compute ends of depth 1. A zone of only NULLs gets a lower bound above its upper bound."""
     lows = highs = keys
     if valid is not None and np.count_nonzero(valid) < len(valid):
         lows, highs = np.where(valid, keys, KEY_MAX), np.where(valid, keys, KEY_MIN)
@@ -141,7 +153,7 @@ def _fill_bounds(bounds: I64, keys: I64, valid: Mask | None) -> None:
 
 
 def _fill_ends(ends: I64, keys: I64, valid: Mask | None) -> None:
-    """Compute the ends of full zones. A zone with few keys repeats some."""
+    """Compute the ends of full zones. A zone with fewer keys than ends repeats some keys."""
     last = np.full((len(ends), 1), ZONE_ROWS - 1)
     if valid is not None:
         keys = np.where(valid, keys, KEY_MAX)

@@ -38,7 +38,7 @@ def _lock(transaction: TransactionDispatcher, table: TableSchema, mode: LockMode
             raise unavailable(table)
         interruptibly(transaction.table_locks.await_writable(table))
         return False
-    # The catalog's lock stops the writes of all clients, but has only one holder.
+    # The catalog lock stops the writes of all clients, but has only one holder.
     if mode >= LockMode.SHARE_ROW_EXCLUSIVE and not table.view:
         assert transaction.draft is not None
         try:

@@ -1,4 +1,11 @@
-"""Stage an UPDATE or DELETE with a query, which has any size; see `client.transactions.merging`."""
+"""Run a large UPDATE or DELETE whose rows come from a query, such as ``UPDATE ... FROM``.
+
+The client reads the query's result page by page, and *stages* the changed rows in a hidden table. One commit
+then applies them to the *target*, the table that the statement writes. Such a write is called a *merge*, and
+`client.transactions.merging` takes its fences and commits it. This module supplies the rows.
+
+Entry point: `run_staged`. `facts_of` and `matches_many` help `write_paths` to choose this route.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -58,11 +65,14 @@ AVOIDED_BY_REQUESTS = (
     RowsRejectedError,
     TypeMismatchError,
 )
-"""A request needs no room for staged rows, evaluates subqueries lazily, and can reject single rows."""
+"""The errors of a merge that the same write may avoid if it is sent as one request.
+
+A request needs no memory for staged rows, evaluates subqueries lazily, and can reject single rows.
+"""
 
 
 class QueriedWrite(Protocol):
-    """What a merge needs of a `joined.JoinedWrite`."""
+    """The members of a `joined.JoinedWrite` that a merge uses."""
 
     context: PlanContext
     change: Change
@@ -72,13 +82,13 @@ class QueriedWrite(Protocol):
     assignments: tuple[tuple[str, Expr], ...]
 
     def with_coerced(self, params: Any) -> ParamValues:
-        """Return the values of its parameters."""
+        """Return the values of the write's parameters."""
 
     def constants_request(self, values: ParamValues) -> Request:
-        """Return the write of all rows, with the assignments that need no query."""
+        """Return a request that writes every row, with only the assignments that need no query."""
 
     def keyed(self, run: StatementRun, catalog: Catalog) -> QueriedWrite:
-        """Return it for a version of the catalog, with a query that can read the row key."""
+        """Bind the write again in `catalog`, with a query that can read the key of each target row."""
 
 
 class _RepeatedRowError(Exception):
@@ -88,7 +98,7 @@ class _RepeatedRowError(Exception):
 def facts_of(
     run: StatementRun, table: TableSchema, *, can_stage: bool = True, is_large: Callable[[], bool]
 ) -> WriteFacts:
-    """Return the facts of a write with a query. `is_large` is called only if that affects the route."""
+    """Return the input of `write_paths.choose_route`. `is_large` is called only if it affects the route."""
     can_stage = can_stage and not needs_own_snapshot(run, table)
     is_busy = write_paths.is_busy(run.dispatcher.catalog(), table)
     n_rows = write_paths.rows_if(is_large=can_stage and not is_busy and is_large())
@@ -97,11 +107,14 @@ def facts_of(
 
 @contextmanager
 def large_change(run: StatementRun, table: TableSchema, *, takes_turn: bool) -> Iterator[LargeChange]:
-    """Let a statement follow its session's earlier writes, and bypass later ones, which may wait for it."""
+    """Run a statement as a `LargeChange` during the block.
+
+    The statement follows its session's earlier writes. It bypasses later ones, since those may wait for it.
+    """
     session = run.dispatcher
     run.check()
     if run.table_locks is not None:
-        run.table_locks.close()  # It takes its own, but not while it waits for DDL.
+        run.table_locks.close()  # The change takes its own table locks, and has none while it awaits DDL.
     with ExitStack() as stack:
         check = partial(run.check, is_change=False)
         if isinstance(session, TransactionDispatcher):
@@ -120,7 +133,10 @@ def large_change(run: StatementRun, table: TableSchema, *, takes_turn: bool) -> 
 
 
 def exceeds_small_path(context: PlanContext, rows: plan.Query, run: StatementRun, params: Any) -> bool:
-    """Return whether a query has too many rows. This only chooses a path, so no transaction records it."""
+    """Return whether a query has more than `write_paths.LARGE_ROWS` rows.
+
+    The answer only chooses a route, so the query runs outside the transaction, which need not validate it.
+    """
     if has_effect(rows):
         return False
     dispatcher, run.dispatcher = run.dispatcher, run.dispatcher.home
@@ -145,7 +161,7 @@ def needs_own_snapshot(run: StatementRun, table: TableSchema) -> bool:
 def query_pages(
     run: StatementRun, context: PlanContext, query: plan.Query, values: ParamValues, check: Callable[[], None]
 ) -> Iterator[Answer]:
-    """Yield at least one page of a query's result. `check` is called while one is awaited."""
+    """Yield at least one page of a query's result. `check` raises to end the wait for a page."""
     calls, guard = EffectSteps.of_outputs(query), ClientGuard(check)
     planned = plan_part(context, calls.input if calls else query)
     with guard.run(planned.stream_large, run, values) as pages:
@@ -162,7 +178,7 @@ class ReturnedRows:
         self._pages: list[list[Column]] = []
 
     def add(self, old: Columns | None, new: Columns | None, foreign: Sequence[Column], n_rows: int) -> None:
-        """Add rows, which lack their `old` or their `new` version if they are inserted or deleted."""
+        """Add a page of rows. `old` is None for inserted rows, and `new` is None for deleted ones."""
         if not self._terms.outputs:
             return
         names, columns = ["\0rows"], [nulls(self._table.columns[0], n_rows)]
@@ -176,7 +192,7 @@ class ReturnedRows:
         self._pages.append([evaluator.compute(term) for _, term in self._terms.outputs])
 
     def result(self, position: int, n_rows: int, order: I64 | None = None) -> WriteResult:
-        """Return the statement's result, with the rows in the order of their arrival or in another."""
+        """Return the statement's result. Its rows are in the order of `add`, unless `order` permutes them."""
         returned = None
         if self._terms.outputs:
             columns = [concatenate(each) for each in zip(*self._pages, strict=True)]
@@ -198,7 +214,7 @@ class StagedChange:
         assignments = self._constants.shape.assignments
         used = {x for each in assignments if each.column in self._ids() for x in columns_of(each.term)}
         self._needed = {each.name for each in table.columns if each.id in used}
-        """What the client needs of the old rows, besides what the merge does."""
+        """The columns of the old rows that assignments and RETURNING read. The merge adds its own."""
         for each in write.returned_terms.columns.values():
             if each.is_before or each.column not in self._assigned or table.column(each.column).generated:
                 self._needed.add(each.column)
@@ -210,14 +226,14 @@ class StagedChange:
 
     @property
     def effects(self) -> Effects:
-        """What the statement does to its table."""
+        """The columns and rows that the statement reads and changes, from which the merge derives fences."""
         write = self._write
         read = {*write.input.read, *self._needed}
         deletes, selecting = write.change.kind is Kind.DELETE, selecting_columns(write.change)
         return Effects(set(self._assigned), deletes, read=read, rows=self._rows(), selecting=selecting)
 
     def _rows(self) -> tuple[bytes, bytes] | None:
-        """Return the fenced rows: those that satisfy the conditions on the target alone."""
+        """Return the `Fence.rows` for the conditions that read only the target, or None for all rows."""
         write, own = self._write, set(self._write.change.target.fields)
         tests = [x for x in walk.conditions(write.change.condition) if own.issuperset(plan.operands([x]))]
         if not tests or any(map(has_draws, tests)):
@@ -256,7 +272,7 @@ def other_tables(write: QueriedWrite) -> list[TableSchema]:
 
 
 def matches_many(write: QueriedWrite, run: StatementRun, params: Any) -> bool:
-    """Return whether a write to a long table has more rows than a transaction should hold."""
+    """Return whether a write selects more rows than a transaction should buffer."""
     change = write.change
     if not write_paths.may_be_long(run.dispatcher, write.schema):
         return False
@@ -274,7 +290,10 @@ def record_selection(
     target: plan.Scan,
     values: ParamValues,
 ) -> None:
-    """Read the primary keys to which a query restricts a write, if the transaction must protect them."""
+    """Record in the merge the values of a primary-key column to which a query restricts the write.
+
+    This is needed only if the transaction must protect the selected rows; see `locks.selections`.
+    """
     if not merge.change.retains_selection or (found := key_values(rows, target)) is None:
         return
     key, hashes, seed = target.schema.column(found[0]), HashBag(), int.from_bytes(run.dispatcher.nonce()[:7])
@@ -288,7 +307,7 @@ def record_selection(
 
 
 def _has_same_hashes(column: ColumnDef, other: DataType) -> bool:
-    """Return whether a column's values equal those of some type only if they are stored alike."""
+    """Return whether equal values of a column and of another type always have equal hashes."""
     if column.type is DataType.STRING and other is DataType.STRING:
         return not column.collation and column.string_type.name in ("text", "varchar", "uuid")
     is_time = column.type is other and other in (DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
@@ -318,6 +337,6 @@ def run_staged(
         statement = MergedStatement(write.schema, StagedChange(write, params).effects, sources)
         try:
             position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=False))
-        except _RepeatedRowError:  # Choosing one partner for each row needs the whole result in memory.
+        except _RepeatedRowError:  # Choosing one match for each row needs the whole result in memory.
             position, (n_rows, returned) = run_merge(change, statement, partial(stage, is_distinct=True))
     return returned.result(position, n_rows)

@@ -111,7 +111,7 @@ class AdvisoryLocks:
         return self._counts[key][True] > 0 if key in self._counts else None
 
     def _weaken(self, key: Key) -> None:
-        """Reduce the lock in the table to what has been counted."""
+        """Reduce the lock in the queues to what has been counted."""
         self._locker.settle(_name(key), _STRENGTHS[self._mode(key)])
 
     def _send(self, key: Key, mode: bool | None) -> asyncio.Future[ProcessId]:
@@ -120,7 +120,7 @@ class AdvisoryLocks:
         return sent
 
     async def _publish(self, key: Key, is_exclusive: bool) -> bool:
-        """Take in the catalog a lock that is held in the table."""
+        """Record in the catalog an advisory lock that the lock queues have granted."""
         if (mode := self._mode(key)) is None or mode < is_exclusive:
             self._publishing.append(key)
             try:

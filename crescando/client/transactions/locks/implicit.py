@@ -4,7 +4,7 @@ For example, T updates 50,000 rows while U holds row 7:
 
 1. T registers its claims, and tests the locks of all other transactions against them. Row 7 is claimed, so
    T waits for it as for any row. U can still lock further rows, so that the two do not deadlock.
-2. V asks for row 9. The claims cover it, so T receives an ordinary lock, for which V waits; see
+2. V asks for row 9. The claims cover it, so T receives an explicit lock, for which V waits; see
    `client.locks.implicit`. A row outside the claims is granted at once, and so is one for which V has waited
    since before step 1. Otherwise a series of large writes could starve V.
 3. If T is a transaction, it afterwards holds the rows that differ in its fork, and keeps the claims for

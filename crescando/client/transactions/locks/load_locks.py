@@ -1,7 +1,13 @@
-"""The locks of a SQL write that runs as a bulk load.
+"""The locks of a SQL write that runs as a bulk load, such as COPY or a large INSERT.
 
-A load hashes its keys while it stages the rows, and claims them just before its commit; see `implicit`.
-During the commit it also holds the gates of its tables, so that it aborts no transaction.
+A load has too many rows for explicit locks, so it proceeds as follows:
+
+1. It takes the table lock of a writer.
+2. It stages its rows without row locks, and hashes their primary, unique and foreign keys.
+3. Just before the commit, it turns those hashes into claims, and waits for the transactions whose row locks
+   match them; see `implicit`.
+4. It takes the gates of its tables, and commits. The gates keep other transactions from locking further
+   rows, so that the commit aborts none of them.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -28,16 +34,19 @@ T = TypeVar("T")
 
 
 class LoadLocks:
-    """The locks of one load. Call `lock_table`, `watch` its part, call `lock_rows`, commit it, and `close`.
+    """The locks of one load.
 
-    The methods block; `check` raises to end a wait. They do nothing in a session that does not observe
-    locks, or for a table that a transaction has created. A load into a fork adds its claims to the
-    transaction's `locks`, and then calls `on_claimed`.
+    Call `lock_table`, then `watch` before staging the rows, `lock_rows` before the commit, and `close`.
+
+    The methods block, and `check` raises to end a wait. They do nothing in a session that does not observe
+    locks, or for a table that a transaction has created. A load into a transaction's fork of the table adds
+    its claims to that transaction's `locks`, and then calls `on_claimed`.
 
     Attributes
     ----------
     dispatcher : Dispatcher
-        The one for the load. The session's later writes must not delay it, since they can wait for its locks.
+        The dispatcher through which the load must be sent. It bypasses the session's later writes, since
+        those can wait for the load's locks.
     """
 
     _plan: LoadPlan
@@ -61,7 +70,7 @@ class LoadLocks:
             self._tables = TableLocks(session, self._holder)
 
     def is_avoidable(self, table: TableSchema, n_rows: int, n_bytes: int) -> bool:
-        """Return whether a load would wait for another transaction's fork, unlike a buffered insert."""
+        """Return whether the rows fit a buffered insert, and a load would wait for another's fence."""
         is_busy = write_paths.is_busy(self._session.catalog(), table, inserts=True)
         return is_busy and write_paths.fits_buffer(self._session, (), n_rows, n_bytes)
 
@@ -89,13 +98,13 @@ class LoadLocks:
         part._buffer.on_rows = add
 
     def lock_rows(self) -> None:
-        """Wait for the transactions whose locks conflict with the rows, and exclude others until `close`."""
+        """Claim the staged rows, wait for the conflicting row locks, and hold the gates until `close`."""
         if self._locks is not None:
             self._wait(self._lock_rows(self._locks))
             self._on_claimed(self._plan)
 
     def close(self) -> None:
-        """Release the locks. A transaction ends its claims itself."""
+        """Release the gates and the table locks. The claims end too, unless they belong to a transaction."""
         holder, self._holder, self._locks, self._keys = self._holder, None, None, {}
         if holder is not None:
             holder.end_load()
@@ -131,10 +140,12 @@ class LoadLocks:
             holder.end_load()
 
     def _forked(self, tables: Mapping[str, TableSchema]) -> TableSchema | None:
+        """Return one of the tables that has a transaction's fence, if any has."""
         current = map(self.dispatcher.catalog().get, tables)
         return next((each for each in current if each and each.fence and each.fence.is_lasting), None)
 
     def _claims(self, tables: Mapping[str, TableSchema]) -> Iterator[ValueClaim]:
+        """Yield the claims on the rows' primary and unique keys, and on the rows that they reference."""
         plan, table = self._plan, self._plan.table
 
         def claim(key: Key, of: TableSchema, target: Key, strength: LockStrength) -> ValueClaim:

@@ -1,6 +1,6 @@
-"""PostgreSQL's table locks, and the waits of transactions for the locks in the catalog.
+"""PostgreSQL's table locks, and the waits of transactions for catalog locks.
 
-The locks of DDL and of LOCK have a `Locker` of their own, because they must outlast those in the catalog.
+The table locks of DDL and of LOCK have a `Locker` of their own, because they must outlast the catalog locks.
 Those of writes and of locking queries end with the row locks. Other queries take none, and never wait.
 """
 
@@ -69,7 +69,7 @@ class TableLocks:
             self.revert(mark)
 
     def await_writable(self, table: TableSchema) -> Steps[None]:
-        """Wait until neither a table lock nor the catalog's lock on this version of a table stops writes."""
+        """Wait until neither a table lock nor the catalog lock on this version of a table stops writes."""
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend = self._session.unordered.backend
         while (
@@ -78,11 +78,11 @@ class TableLocks:
             yield from self.await_change(table)
 
     def await_change(self, table: TableSchema) -> Steps[None]:
-        """Wait until the catalog's lock on this version of a table has ended or changed."""
+        """Wait until the catalog lock on this version of a table has ended or changed."""
         return self._locker.await_logged(TableState.of(table), table)
 
     def is_awaited_by(self, wait: Wait, fenced: Container[int]) -> bool:
-        """Return whether these locks, or those on the `fenced` tables in the catalog, stop another's wait."""
+        """Return whether these locks, or the catalog locks of the `fenced` tables, stop another's wait."""
         if isinstance(wait, LoggedWait) and isinstance(wait.lock, TableState) and wait.lock.table in fenced:
             return wait.holder.party is not self._locker.party
         return self._locker.table.is_blocked_by(wait, self._locker.party)

@@ -1,6 +1,10 @@
-"""Execute a `CopyShape`: fill an empty table with the rows of another, and compute only some columns.
+"""Execute a `CopyShape`, which fills an empty table, the *copy*, with the rows of a *source* table.
 
-The copy shares the arrays, dictionaries and key indexes of all other columns with its source.
+For example, ``ALTER TABLE t ALTER price TYPE BIGINT`` on a long table computes only the new ``price``. The
+copy shares the arrays, dictionaries and key indexes of all other columns with the source.
+
+A `CopyBranch` prepares the computed columns in short steps, with one *revision* for each segment of the
+source. `CopyBranch.fill` then catches up with the later writes, and gives the copy its segments.
 """
 
 from collections.abc import Mapping
@@ -47,7 +51,10 @@ class _CopyRevision(SegmentRevision):
 
 
 class CopyBranch(WriteBranch):
-    """The computed columns of a copy, which need not exist yet. `dictionaries` are by column index.
+    """Computes the assigned columns of a copy.
+
+    The branch can begin before the copy is created, when its columns have no ids yet. Assignments and
+    `dictionaries` therefore name a column by its index.
 
     Raises `StaleShape` or `StatementError` if the statement does not suit the source.
     """
@@ -74,7 +81,7 @@ class CopyBranch(WriteBranch):
         super().__init__(source, inputs, None, anonymous(shape), target)
 
     def fill(self, copy: ScanTable, tally: WriteTally, order: int) -> None:
-        """Fill the copy and close the branch. `order` is the statement's index in the tally."""
+        """Fill the copy and close the branch. `tally` counts the rows under the statement's index `order`."""
         revisions, ids = self._catch_up(), [each.id for each in copy.schema.columns]
         self._release()
         copy.upkeep.cancel()
@@ -98,12 +105,12 @@ class CopyBranch(WriteBranch):
 
 
 def anonymous(shape: CopyShape) -> CopyShape:
-    """Return a statement without the table that it fills, which is created after its preparation."""
+    """Return a shape without the id and version of its copy, which are unknown while it is prepared."""
     return replace(shape, table=shape.source, schema_version=0)
 
 
 def require_same_layout(shape: CopyShape, source: ScanTable, copy: ScanTable) -> None:
-    """Raise `StatementError` unless an empty table stores and places the keys as its source does."""
+    """Raise `StatementError` unless the copy is empty, and has the expected types and the source's keys."""
     columns = copy.schema.columns
     computed = {columns[x.column].id: x.term.type for x in shape.assignments if 0 <= x.column < len(columns)}
     keys = {copy.schema.column(name).id for name in copy.schema.key_columns}
@@ -118,7 +125,11 @@ def require_same_layout(shape: CopyShape, source: ScanTable, copy: ScanTable) ->
 def for_shadow(
     shape: CopyShape, source: ScanTable, copy: ScanTable, main: ScanTable
 ) -> tuple[CopyShape, dict[int, Dictionary]]:
-    """Return the statement and the dictionaries that give a shadow table the codes of its main table."""
+    """Adapt a copy in a shadow engine, which receives a key range; return the shape and its dictionaries.
+
+    The rows later move to `main`, the same table in the main engine, so they must use its dictionaries. A
+    string column with another dictionary in the source is therefore computed instead of shared.
+    """
     assignments, dictionaries = {each.column: each for each in shape.assignments}, {}
     for index, column in enumerate(copy.schema.columns):
         if (dictionary := main.dictionaries.get(column.id)) is not None:

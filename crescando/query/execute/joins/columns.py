@@ -1,4 +1,9 @@
-"""The columns of a shared join, and the binder of expressions over them."""
+"""Column references in a join that storage executes, and the binder that types expressions over them.
+
+The plain `Binder` looks up a column by name in one table. A join numbers its tables and subqueries, so a
+`JoinColumn` carries that number and its own definition. For example, ``o.id`` and ``s.id`` in ``FROM orders o
+JOIN shops s`` have the same name, but different table numbers, and therefore different ids in the shape.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -12,14 +17,17 @@ from crescando.expressions.expression import Call, ColumnName, Expr, references
 from crescando.schema import ColumnDef, DataType
 
 SCALAR = "scalar"
-"""The call around the value of a scalar subquery, whose constants must not adapt to their surroundings."""
+"""The name of a call that wraps the value of a scalar subquery.
+
+The binder types the argument by itself, so that its constants do not take the type of an enclosing operator.
+"""
 
 
 class JoinColumn(ColumnName):
-    """A column of the table with the number `table`.
+    """A reference to a column of the join's table with the number `table`.
 
-    Its `source` is a stored column, or else a key or an aggregate of a grouped subquery. The type of those
-    can depend on the parameters.
+    `source` defines it: a stored column, or else a grouping key or an aggregate of a subquery. The type of
+    a key or an aggregate can depend on the statement's parameters, so `JoinBinder` derives it.
     """
 
     __slots__ = ("id", "source", "table")
@@ -45,7 +53,7 @@ class JoinBinder(Binder):
         self._known = {} if known is None else known
 
     def trial(self) -> JoinBinder:
-        """Return a binder for the same values, whose parameters do not become part of the statement."""
+        """Return a scratch binder, which types an expression without adding parameters to this one."""
         return JoinBinder(self._values, self._known)
 
     def aggregate(self, name: str, call: AggregateCall) -> Aggregate:

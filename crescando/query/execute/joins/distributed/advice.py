@@ -1,4 +1,11 @@
-"""The warnings of a join that has copied many rows, with the smallest change of placement that helps."""
+"""Warn about a distributed join that copies many rows, and suggest a placement that avoids the copies.
+
+A table's *placement* is its partition key, or its replication to every process as a reference table. For
+example, ``orders`` is partitioned by ``id`` and ``items`` by its own ``id``, so a join on ``items.order_id``
+must copy rows between storage processes. Partitioning ``items`` by ``order_id`` would avoid that.
+
+`_changes` lists such candidates, and `_fix` plans the join again with each, until one helps.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -16,20 +23,20 @@ from crescando.query.execute.joins.distributed.steps import Layout
 from crescando.schema import HashPartition, ReferencePartition, TableSchema
 
 WARNED_ROWS = 100_000
-"""A join that copies this many rows of a table has a warning."""
+"""A join warns if it copies at least this many rows of a table."""
 
 SPARK = "join tables of this size in Spark"
 
 
 class _Change(NamedTuple):
-    """A table with another placement, and the rows that storage would have to move for that."""
+    """A candidate: a table's `schema` with another placement, and the rows that would move to adopt it."""
 
     n_rows: int
     schema: TableSchema
 
 
 def warnings_of(execution: Execution) -> dict[int, str]:
-    """Return the warning for each table of which a completed execution has copied many rows."""
+    """Return a warning, by table id, for each table of which a completed join has copied many rows."""
     planner, schedule = execution.planner, execution.schedule
     division, sizes = schedule.division, planner.figures.sizes
     copied = {each.table: sizes[each.table] for each in division.root.walk() if each.number in division.whole}
@@ -52,7 +59,11 @@ def warnings_of(execution: Execution) -> dict[int, str]:
 
 
 def _fix(planner: Planner, schedule: Schedule, table: int) -> str:
-    """Return the smallest change that saves at least half of the bytes that move for a table, if any."""
+    """Return the advice for a table that the join copies, or an empty string if no candidate helps.
+
+    A candidate helps if it at least halves the bytes that are copied from this table, and reduces those of
+    the whole join. Candidates that move fewer rows come first, and those for the largest table last.
+    """
     layout = Layout(schedule.division.layout.n_partitions, Lack.NOT_LOCAL, frozenset())
     if schedule.division.layout.lack is not Lack.NOT_LOCAL:
         return ""
@@ -72,14 +83,15 @@ def _fix(planner: Planner, schedule: Schedule, table: int) -> str:
 
 
 def _read_bytes(schedule: Schedule, table: int) -> float:
+    """Return the estimated size of the copies that a schedule makes from a table."""
     steps = [each for each in schedule.estimates if each.root.table == table and each.columns]
     return sum(schedule.estimates[each].received_bytes for each in steps)
 
 
 def _changes(planner: Planner, table: int, layout: Layout) -> Iterator[_Change]:
-    """Yield a table and its neighbours as reference tables, and partitioned by the columns that join them.
+    """Yield the candidates for a table and for the tables that are joined to it by equal columns.
 
-    The largest table never becomes a reference table.
+    Each can become a reference table, unless it is the largest, or be partitioned by its join column.
     """
     root, schemas, sizes = planner.written.root, planner.schemas, planner.figures.sizes
     relations = {each.number: each for each in root.walk()}
