@@ -25,8 +25,9 @@ from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
+from crescando.composition.backend.catalog import CatalogRequests
 from crescando.composition.backend.driver import StalledWork
-from crescando.composition.backend.samples import SampleRequests
+from crescando.composition.backend.samples import Sampler
 from crescando.compute.statement.partitioner import CheckedPartitioner, partitioner_of
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.position_samples import LIGHT_ROWS
@@ -82,7 +83,7 @@ class _Check:
         return self.has_passed and self.n_rows > 0 if self.done.done() else self.n_passed > 0
 
 
-class PartitionerChecks(SampleRequests):
+class PartitionerChecks(CatalogRequests):
     """Holds back the operations that rely on an unchecked partitioner."""
 
     _partitioned: Mapping[int, TableSchema] = MappingProxyType({})
@@ -92,6 +93,11 @@ class PartitionerChecks(SampleRequests):
     def _checks(self) -> dict[int, _Check]:
         """The latest check of each table."""
         return {}
+
+    @cached_property
+    def _sampler(self) -> Sampler:
+        # A reconnection replaces the pump.
+        return Sampler(self, self._loop, self._poll_config, self._send_to, lambda: self._pump.is_running)
 
     def check_partitioner(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
         """See `Backend.check_partitioner`."""
@@ -254,7 +260,7 @@ class PartitionerChecks(SampleRequests):
                 check.n_rows += len(keys)
                 agenda.call_at(agenda.now_s(), partial(compare, slices))
 
-        self._fetch_sample(schema, check.seed, check.is_thorough).add_done_callback(on_sampled)
+        self._sampler.fetch(schema, check.seed, check.is_thorough).add_done_callback(on_sampled)
         return check
 
 

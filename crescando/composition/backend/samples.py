@@ -1,14 +1,17 @@
 """Fetch a sample of a table's keys and ring positions from the storage processes."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
+from typing import Any
 
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import outage_limit_s
 from crescando.common.scopes import covers
 from crescando.common.threads import Future
-from crescando.composition.backend.config import POLL_INTERVAL_S
-from crescando.composition.backend.out_of_band import OutOfBandRequests
+from crescando.composition.backend.config import POLL_INTERVAL_S, PollCheck
+from crescando.composition.backend.driver import Callback, ClientDriver
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import DeadlineError, NoQuorumError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.samples import SampleReply, SampleRequest
@@ -35,15 +38,24 @@ class _Fetch:
     in_flight: set[ProcessId] = field(default_factory=set)
 
 
-class SampleRequests(OutOfBandRequests):
+class Sampler:
     """Asks all replicas, and uses the first reply for each key range. It runs in the loop's thread."""
 
-    @cached_property
-    def _given_up(self) -> set[ProcessId]:
+    def __init__(
+        self,
+        driver: ClientDriver,
+        loop: LoopThread,
+        poll_config: Callable[[Future[Any], PollCheck[StoreConfig]], None],
+        send_to: Callable[[ProcessId, Callable[[int], Any], Callback], None],
+        is_running: Callable[[], bool],
+    ) -> None:
+        self._driver, self._loop = driver, loop
+        self._poll_config, self._send_to, self._is_running = poll_config, send_to, is_running
+        self._given_up: set[ProcessId] = set()
         """The processes that a sample has done without, and that have not replied since."""
-        return set()
 
-    def _fetch_sample(self, schema: TableSchema, seed: int, is_thorough: bool) -> Future[list[SampleReply]]:
+    def fetch(self, schema: TableSchema, seed: int, is_thorough: bool) -> Future[list[SampleReply]]:
+        """Fetch a sample from each key range of a table that has an available replica."""
         fetch = _Fetch(schema, seed, is_thorough, self._loop.scheduler.now_s())
         self._find_replicas(fetch)
         return fetch.done
@@ -65,7 +77,7 @@ class SampleRequests(OutOfBandRequests):
             SampleRequest, table=fetch.schema.id, seed=fetch.seed, is_thorough=fetch.is_thorough
         )
         for process in self._awaited_replicas(fetch, config):
-            if process in self.core.reachable and process not in fetch.in_flight:
+            if process in self._driver.core.reachable and process not in fetch.in_flight:
                 fetch.in_flight.add(process)
                 self._send_to(process, make_request, partial(self._on_sample, fetch, config, process))
         self._finish_if_sampled(fetch, config)
@@ -93,7 +105,10 @@ class SampleRequests(OutOfBandRequests):
 
     def _finish_if_sampled(self, fetch: _Fetch, config: StoreConfig) -> None:
         awaited = self._awaited_replicas(fetch, config)
-        if any(not fetch.replies or (x in self.core.reachable and not self.is_silent(x)) for x in awaited):
+        driver = self._driver
+        if any(
+            not fetch.replies or (x in driver.core.reachable and not driver.is_silent(x)) for x in awaited
+        ):
             return
         # An unavailable key range must not stop the use of the others.
         if self._loop.scheduler.now_s() >= fetch.begin_s + CONNECT_S:
@@ -104,7 +119,7 @@ class SampleRequests(OutOfBandRequests):
     def _continue_later(self, fetch: _Fetch) -> None:
         agenda = self._loop.scheduler
         waited_s = agenda.now_s() - fetch.begin_s
-        if waited_s < max(outage_limit_s(self.timeout_s), TIMEOUT_S_MIN) and self._pump.is_running:
+        if waited_s < max(outage_limit_s(self._driver.timeout_s), TIMEOUT_S_MIN) and self._is_running():
             pause_s = max(POLL_INTERVAL_S, waited_s / 4)
             agenda.call_at(agenda.now_s() + pause_s, partial(self._find_replicas, fetch))
             return
