@@ -79,7 +79,7 @@ class Sequence(NamedTuple):
         return bounds_of(self.options, self.column.type)
 
     def state(self, counters: Mapping[tuple[int, int], tuple[int, bool]]) -> tuple[int, bool]:
-        """Return ``last_value`` and ``is_called``, given the result of `Backend.counter_states`."""
+        """Return ``last_value`` and ``is_called``, given the result of `Sequences.counter_states`."""
         (low, high), step = self.bounds, self.options.step
         last, is_called = counters.get(self.key, (self.options.start, False))
         # A returned reserve can leave the counter before its bounds, and a restart just after them.

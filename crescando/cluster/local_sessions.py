@@ -53,7 +53,7 @@ class LocalSessions:
         core = self._assembly.client(me, self._loop.call(self._routers.members))
         backend = LoopBackend(core, self._loop, self._transport, partial(self._on_ended, me))
         backend.read_refusal = self._loop.call(partial(self._processes.refusal, ReadRounds))
-        backend.reserves, backend.can_speculate = self._reserves, self._can_speculate
+        backend.sequences.reserves, backend.can_speculate = self._reserves, self._can_speculate
         backend.store_failure, backend.sole_config = self.failure, self._routers.sole_config
         self.allow_direct_reads(backend)
         self._backends[me] = backend

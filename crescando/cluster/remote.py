@@ -209,7 +209,7 @@ class RemoteCluster(Administration):
         backend.read_refusal = self._description.read_refusal
         backend.can_speculate = self.components.can_speculate
         backend.is_remote = not backend.has_replica
-        backend.timeout_s, backend.reserves = self._timeout_s, self._reserves
+        backend.timeout_s, backend.sequences.reserves = self._timeout_s, self._reserves
         return backend
 
     def _reconnecting_backend(self, ended: Callable[[], None]) -> ReconnectingBackend:

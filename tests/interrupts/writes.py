@@ -375,7 +375,7 @@ class Writer:
         dispatcher = self.store._dispatcher
         backend = dispatcher.unordered.backend
         queues = [core.queue for each in self._sessions for core in each._blocks.cores()]
-        reserves = list(backend.reserves.by_key.values())
+        reserves = list(backend.sequences.reserves.by_key.values())
         found = {
             "statements": any(not x.done() for each in queues for x in [*each.queued, *each.commits]),
             "held writes": any(each._dispatcher.backend is not backend for each in self._sessions),

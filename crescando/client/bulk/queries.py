@@ -45,10 +45,16 @@ class PinnedDispatcher(Dispatcher):
         return fetch.by_reads(self)
 
 
+class _PinnedSequences:
+    def __getattr__(self, name: str) -> Any:
+        return _refuse
+
+
 class _PinnedBackend:
     def __init__(self, backend: Backend, snapshot: Snapshot, catalog: Mapping[str, TableSchema]) -> None:
         self._backend, self._snapshot, self._catalog = backend, snapshot, catalog
         self.long_tables: Mapping[int, TableProfile] = {}  # A write must be refused, not prepared.
+        self.sequences = _PinnedSequences()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._backend, name) if name in _SHARED else _refuse

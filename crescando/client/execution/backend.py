@@ -57,6 +57,63 @@ class Claim(NamedTuple):
     settle: Callable[[int | None], Promise[None]]
 
 
+class Sequences(Protocol):
+    """The part of a `Backend` that issues the values of sequences and identity columns."""
+
+    def take_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
+    ) -> Promise[range]:
+        """Move an identity column's counter past the supplied value `beyond`, and reserve `n` values.
+
+        The promise is already done if the store's reserve suffices. It fails with `SchemaChanged` if the
+        column is gone or, with `is_exact`, if the table is found to have a newer version.
+        """
+        ...
+
+    def claim_values(
+        self,
+        schema: TableSchema,
+        column: ColumnDef,
+        n: int,
+        beyond: int | None,
+        *,
+        is_tentative: bool = False,
+    ) -> Claim:
+        """Like `take_values`, but tentative on request, or if `beyond` is ahead of the counter."""
+        ...
+
+    def expected_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None
+    ) -> range | None:
+        """Return what the next request will receive, unless another store has advanced the counter.
+
+        Return None if that is unknown.
+        """
+        ...
+
+    def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
+        """Return the last value that the store has issued and the last that it has reserved, if known."""
+        ...
+
+    def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:
+        """Fetch `last` and `is_called` of each counter by its ids, less this store's spare values."""
+        ...
+
+    def set_last_value(
+        self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
+    ) -> Future[None]:
+        """Set a counter as `SetCounter` describes, and then `expire_reserves`."""
+        ...
+
+    def expire_reserves(self, table: int, column: int) -> Future[None]:
+        """Wait until no store issues values that it has reserved before this call."""
+        ...
+
+    def fix_start(self, table: int, column: int, start: int) -> Future[None]:
+        """Create the counter of an unused sequence; refused if there is one."""
+        ...
+
+
 class Backend(Protocol):
     """One session's connection to a cluster: an ordered stream of operations.
 
@@ -287,57 +344,9 @@ class Backend(Protocol):
         """Return the request for `publish` together with writes to tables that the draft holds."""
         ...
 
-    def take_values(
-        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
-    ) -> Promise[range]:
-        """Move an identity column's counter past the supplied value `beyond`, and reserve `n` values.
-
-        The promise is already done if the store's reserve suffices. It fails with `SchemaChanged` if the
-        column is gone or, with `is_exact`, if the table is found to have a newer version.
-        """
-        ...
-
-    def claim_values(
-        self,
-        schema: TableSchema,
-        column: ColumnDef,
-        n: int,
-        beyond: int | None,
-        *,
-        is_tentative: bool = False,
-    ) -> Claim:
-        """Like `take_values`, but tentative on request, or if `beyond` is ahead of the counter."""
-        ...
-
-    def expected_values(
-        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None
-    ) -> range | None:
-        """Return what the next request will receive, unless another store has advanced the counter.
-
-        Return None if that is unknown.
-        """
-        ...
-
-    def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
-        """Return the last value that the store has issued and the last that it has reserved, if known."""
-        ...
-
-    def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:
-        """Fetch `last` and `is_called` of each counter by its ids, less this store's spare values."""
-        ...
-
-    def set_last_value(
-        self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
-    ) -> Future[None]:
-        """Set a counter as `SetCounter` describes, and then `expire_reserves`."""
-        ...
-
-    def expire_reserves(self, table: int, column: int) -> Future[None]:
-        """Wait until no store issues values that it has reserved before this call."""
-        ...
-
-    def fix_start(self, table: int, column: int, start: int) -> Future[None]:
-        """Create the counter of an unused sequence; refused if there is one."""
+    @property
+    def sequences(self) -> Sequences:
+        """The counters of sequences and identity columns."""
         ...
 
     @property

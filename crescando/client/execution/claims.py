@@ -129,7 +129,7 @@ class Claims:
         self._taken: list[Claim] = []
 
     def _is_covered(self, supplied: SuppliedKey, *, is_issued: bool) -> bool:
-        reserved = self._backend.reserved(supplied.schema, supplied.column)
+        reserved = self._backend.sequences.reserved(supplied.schema, supplied.column)
         limit = reserved and reserved[0 if is_issued else 1]
         return limit is not None and (limit - supplied.key) * direction(supplied.column) >= 0
 
@@ -141,7 +141,9 @@ class Claims:
     def take(self) -> bool:
         """Request the claims, unless that was done; return whether all have been granted."""
         if not self._taken:
-            self._taken = [self._backend.claim_values(x.schema, x.column, 0, x.key) for x in self.keys]
+            self._taken = [
+                self._backend.sequences.claim_values(x.schema, x.column, 0, x.key) for x in self.keys
+            ]
         return all(each.values.done() and not each.values.exception() for each in self._taken)
 
     def take_steps(self) -> Steps[None]:

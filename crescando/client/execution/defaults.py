@@ -337,7 +337,7 @@ def generated_after(
 ) -> Steps[Column]:
     """Return an identity column with a new value, which follows `beyond`, for each NULL."""
     n = 0 if values.valid is None else len(values) - int(np.count_nonzero(values.valid))
-    yield (reserved := backend.take_values(schema, column, n, beyond, is_exact=False))
+    yield (reserved := backend.sequences.take_values(schema, column, n, beyond, is_exact=False))
     return filled(values, reserved.result())
 
 
@@ -349,7 +349,7 @@ def placeholders(column: ColumnDef, n: int) -> Column:
 def next_value(backend: Backend, schema: TableSchema, column: ColumnDef) -> Steps[int]:
     """Return the value with which an identity column continues."""
     assert column.identity is not None
-    yield (fetched := backend.counter_states())
+    yield (fetched := backend.sequences.counter_states())
     last, is_called = fetched.result().get(counter_key(schema, column), (column.identity.start, False))
     return last + column.identity.step * is_called
 
@@ -373,5 +373,5 @@ def restart(
     if column.identity.minimum is not None or column.identity.maximum is not None:
         check_within("RESTART", first, column.identity, column.type)
     state = (first, False) if low <= first <= high else (last, True)
-    yield (done := backend.set_last_value(schema.shared_id, column.id, *state))
+    yield (done := backend.sequences.set_last_value(schema.shared_id, column.id, *state))
     done.result()

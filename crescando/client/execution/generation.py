@@ -89,13 +89,17 @@ class Generation:
             for _, schema, column, n, beyond in self._wanted:
                 if self.is_tentative:
                     self._tentative.append(
-                        self._backend.claim_values(schema, column, n, None, is_tentative=True)
+                        self._backend.sequences.claim_values(schema, column, n, None, is_tentative=True)
                     )
                     self._promises.append(self._tentative[-1].values)
                 elif beyond is None:
-                    self._promises.append(self._backend.take_values(schema, column, n, None, is_exact=True))
+                    self._promises.append(
+                        self._backend.sequences.take_values(schema, column, n, None, is_exact=True)
+                    )
                 else:
-                    self._claims.append((column, self._backend.claim_values(schema, column, n, beyond)))
+                    self._claims.append(
+                        (column, self._backend.sequences.claim_values(schema, column, n, beyond))
+                    )
                     self._promises.append(self._claims[-1][1].values)
         return self._promises
 
@@ -115,7 +119,7 @@ class Generation:
         last: dict[tuple[int, int], int] = {}
         for _, schema, column, n, beyond in self._wanted:
             beyond = furthest(column, (beyond, last.get((schema.id, column.id))))
-            if not (values := self._backend.expected_values(schema, column, n, beyond)):
+            if not (values := self._backend.sequences.expected_values(schema, column, n, beyond)):
                 return None
             expected.append(values)
             last[schema.id, column.id] = values[-1]

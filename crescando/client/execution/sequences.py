@@ -43,7 +43,7 @@ def current_sequence(
 
 def state_of(backend: Backend, sequence: Sequence) -> Steps[tuple[int, bool]]:
     """Return ``last_value`` and ``is_called``."""
-    yield (fetched := backend.counter_states())
+    yield (fetched := backend.sequences.counter_states())
     return sequence.state(fetched.result())
 
 
@@ -61,7 +61,7 @@ def next_values(
                     step = sequence.options.step
                     room = (sequence.bounds[step > 0] - values[-1]) // step if values else 0
                     n_wanted = max(1, min(n_wanted, room))
-                yield (taken := backend.take_values(*sequence, n_wanted, None, is_exact=True))
+                yield (taken := backend.sequences.take_values(*sequence, n_wanted, None, is_exact=True))
                 values += taken.result()
             return sequence, values
         sequence = None
@@ -100,7 +100,7 @@ def set_value(
             )
             raise StatementError(message, sqlstate="22003")
         version = sequence.host.version if sequence.host.origin < 0 else 0
-        yield (done := backend.set_last_value(*sequence.key, value, is_called, version))
+        yield (done := backend.sequences.set_last_value(*sequence.key, value, is_called, version))
         tried = sequence
         if isinstance(done.exception(), RefusedError):  # DDL may have come first.
             sequence = yield from current_sequence(backend, name, session, waits=True)

@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, NoReturn, cast
 
-from crescando.client.execution.backend import Backend, OperationFuture
+from crescando.client.execution.backend import Backend, OperationFuture, Sequences
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.futures.waiting import DefaultTimeout, Steps
 from crescando.compute.statement.shape import Kind
@@ -13,10 +13,14 @@ from crescando.roles.protocol.requests import Request
 
 _CHANGING = frozenset(
     {"add_column", "create_table", "drop_column", "drop_table", "redefine", "rename_column"}
-    | {"abort_load", "begin_load", "close_load", "renew_load", "set_last_value", "take_values"}
-    | {"publication", "publish", "stage", "claim_values", "expire_reserves", "fix_start"}
+    | {"abort_load", "begin_load", "close_load", "renew_load", "publication", "publish", "stage"}
 )
 """The backend's methods, besides `submit_batch`, that change tables or their rows."""
+
+_CHANGING_COUNTERS = frozenset(
+    {"claim_values", "expire_reserves", "fix_start", "set_last_value", "take_values"}
+)
+"""The methods of `Sequences` that change a counter."""
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
@@ -141,3 +145,15 @@ class _ReadOnlyBackend:
 
     def __getattr__(self, name: str) -> Any:
         return refuse_change if name in _CHANGING else getattr(self._backend, name)
+
+    @property
+    def sequences(self) -> _ReadOnlySequences:
+        return _ReadOnlySequences(self._backend.sequences)
+
+
+class _ReadOnlySequences:
+    def __init__(self, sequences: Sequences) -> None:
+        self._sequences = sequences
+
+    def __getattr__(self, name: str) -> Any:
+        return refuse_change if name in _CHANGING_COUNTERS else getattr(self._sequences, name)

@@ -155,7 +155,9 @@ def _backup(store: Session, path: str | os.PathLike[str]) -> Backup:
 
 def _counters(store: Session) -> dict[tuple[int, int], tuple[int, bool]]:
     store._dispatcher.check_entry()
-    return _result(store, store._dispatcher.backend.counter_states(), "the request for the identity counters")
+    return _result(
+        store, store._dispatcher.backend.sequences.counter_states(), "the request for the identity counters"
+    )
 
 
 def _backend(store: Session) -> LoopBackend:
@@ -322,7 +324,7 @@ def _restore_counters(store: Session, state: State, catalog: Mapping[str, TableS
         column = table.column(saved.name)
         last, _ = current.get(key := counter_key(table, column), (None, True))
         if column.identity and (last is None or (counter.last - last) * column.identity.step > 0):
-            done = store._dispatcher.backend.set_last_value(*key, counter.last, counter.is_called)
+            done = store._dispatcher.backend.sequences.set_last_value(*key, counter.last, counter.is_called)
             _result(store, done, f"the change of the counter of table {table.name!r}")
 
 

@@ -1,6 +1,7 @@
 """The complete `Backend` of one session, and its orderly shutdown."""
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -12,16 +13,25 @@ from crescando.composition.backend.loads import LoadRequests
 from crescando.composition.backend.partitioners import PartitionerChecks
 from crescando.composition.backend.sequences import SequenceRequests
 from crescando.composition.backend.snapshots import SnapshotRequests
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError
+from crescando.roles.client.core import Client
 from crescando.routing.control import Leave
+from crescando.transport.base import Transport
 
 
-class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotRequests, SequenceRequests):
+class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
+
+    def __init__(
+        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
+    ) -> None:
+        self.sequences = SequenceRequests(self)
+        super().__init__(core, loop, transport, ended)
 
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait for the rest, and leave the cluster. Work that is still unfinished fails."""
-        self._return_spare_values()
+        self.sequences.return_spare_values()
         with self._loop.lock:
             if self._closed:
                 return

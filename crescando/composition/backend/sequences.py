@@ -25,17 +25,14 @@ from crescando.catalog.sequences import Sequence, bounds_of
 from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.common.threads import Future, new_mutex
-from crescando.composition.backend.catalog import CatalogRequests
-from crescando.composition.runtime.loop import LoopThread
+from crescando.composition.backend.config import ConfigRequests
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
-from crescando.roles.client.core import Client
 from crescando.roles.protocol.requests import SchemaChanged
 from crescando.routing.control import SetCounter
 from crescando.routing.sequences import SEVERAL, Counter, find
 from crescando.routing.store import StoreConfig
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.constant import INTEGER_RANGE
-from crescando.transport.base import Transport
 
 RESERVE_S = 1.0
 """How long a reserve is used, and thus how long a store may overlook what another does to the counter."""
@@ -237,14 +234,12 @@ class Reserves:
         self.by_key: dict[tuple[int, int], _Reserve] = {}
 
 
-class SequenceRequests(CatalogRequests):
-    """The backend's methods for sequences; `Backend` specifies the public ones."""
+class SequenceRequests:
+    """The `Sequences` of one session. It changes the counters through the session's `requests`."""
 
-    def __init__(
-        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
-    ) -> None:
+    def __init__(self, requests: ConfigRequests) -> None:
+        self._requests = requests
         self.reserves = Reserves()
-        super().__init__(core, loop, transport, ended)
 
     def take_values(
         self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
@@ -292,7 +287,7 @@ class SequenceRequests(CatalogRequests):
             if values is None:
                 reserve.waiting.append(want)
         if values is None:
-            self.hand_over(partial(self._serve, reserve))
+            self._requests.hand_over(partial(self._serve, reserve))
         else:
             want.done.set_result(values)
         return reserve
@@ -305,7 +300,7 @@ class SequenceRequests(CatalogRequests):
                 if has_unused := reserve.settle(want, stored):
                     reserve.returning.append(done)
             if has_unused:
-                self.hand_over(partial(self._return_spare, reserve))
+                self._requests.hand_over(partial(self._return_spare, reserve))
             else:
                 done.set_result(None)
 
@@ -325,7 +320,7 @@ class SequenceRequests(CatalogRequests):
                     found[table, column] = own.past_claims(own.issued) if own and is_own else last, is_called
             return found
 
-        return then(self.layout(), exact)
+        return then(self._requests.layout(), exact)
 
     def set_last_value(
         self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
@@ -338,7 +333,9 @@ class SequenceRequests(CatalogRequests):
             else:
                 self._expire((table, column), done)
 
-        self.order(SetCounter(table, column, last, None, version, is_called)).add_done_callback(on_set)
+        self._requests.order(SetCounter(table, column, last, None, version, is_called)).add_done_callback(
+            on_set
+        )
         return done
 
     def expire_reserves(self, table: int, column: int) -> Future[None]:
@@ -356,19 +353,19 @@ class SequenceRequests(CatalogRequests):
                 if counter is None or counter.holder in (0, self.reserves.store):
                     resolve(done, None)
                 else:
-                    self.call_later(_EXPIRY * RESERVE_S, partial(on_expiry, counter))
+                    self._requests.call_later(_EXPIRY * RESERVE_S, partial(on_expiry, counter))
             except CrescandoError as error:
                 fail(done, error)
 
         def on_expiry(counter: Counter) -> None:
             # Spares the next call the wait. It is refused if a store has reserved values meanwhile.
             cleared = SetCounter(*key, counter.last, (counter.last, counter.stamp), 0, counter.is_called, 0)
-            _when_done(partial(self.order, cleared), lambda _: resolve(done, None))
+            _when_done(partial(self._requests.order, cleared), lambda _: resolve(done, None))
 
-        _when_done(self.layout, on_config)
+        _when_done(self._requests.layout, on_config)
 
     def fix_start(self, table: int, column: int, start: int) -> Future[None]:
-        return self.order(SetCounter(table, column, start, (0, 0), is_called=False))
+        return self._requests.order(SetCounter(table, column, start, (0, 0), is_called=False))
 
     def _serve(self, reserve: _Reserve) -> None:
         """Issue values to the waiting requests, in order, and extend the reserve when it runs out."""
@@ -387,7 +384,8 @@ class SequenceRequests(CatalogRequests):
             return
         if message is not None:
             _when_done(
-                partial(want.session.order, message), partial(want.session._on_set, reserve, want, message)
+                partial(want.session._requests.order, message),
+                partial(want.session._on_set, reserve, want, message),
             )
             return
         # The counter may have been restarted since it was last seen.
@@ -433,7 +431,7 @@ class SequenceRequests(CatalogRequests):
             else:
                 self._resume(reserve, None if is_changed else error)
 
-        _when_done(self.layout, on_config)
+        _when_done(self._requests.layout, on_config)
 
     def _resume(self, reserve: _Reserve, error: BaseException | None = None) -> None:
         """End an exchange about a counter; `error` fails the request that caused it."""
@@ -459,7 +457,7 @@ class SequenceRequests(CatalogRequests):
                 self._start_period(reserve)
 
         with suppress(ClosedError):
-            self.call_later(RESERVE_S, end)
+            self._requests.call_later(RESERVE_S, end)
 
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:
@@ -487,12 +485,15 @@ class SequenceRequests(CatalogRequests):
 
         if has_spare:
             _when_done(
-                partial(self.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)), on_reply
+                partial(
+                    self._requests.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)
+                ),
+                on_reply,
             )
         else:
             notify()
 
-    def _return_spare_values(self) -> None:
+    def return_spare_values(self) -> None:
         """Return what this session has reserved, before it closes."""
         for reserve in list(self.reserves.by_key.values()):
             if reserve.session is self:

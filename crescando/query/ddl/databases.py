@@ -95,12 +95,12 @@ def _copy(run: StatementRun, change: SchemaChange, catalog: Catalog, old: str, n
             for each in tables:
                 run.check()
                 fill(change, pinned, sources[each.id], Alteration(_without_rules(each)), created[each.name])
-    for key, state in change.result(change.backend.counter_states()).items():
+    for key, state in change.result(change.backend.sequences.counter_states()).items():
         if sequence := moved_to.get(key):
             name = sequence.host.name
             host = created[name] = with_identities(change, copies[name], created[name])
             change.result(
-                change.backend.set_last_value(host.id, host.column(sequence.column.name).id, *state)
+                change.backend.sequences.set_last_value(host.id, host.column(sequence.column.name).id, *state)
             )
     return [replace(on_copy(each, created[each.name]), first_id=-1, options=()) for each in tables]
 

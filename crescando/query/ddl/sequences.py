@@ -99,7 +99,7 @@ def _staged(
     staged = change.result(backend.create_table(new_entry(name, scratch, entry.columns[0])))
     try:
         if state:
-            change.result(backend.set_last_value(staged.id, staged.columns[0].id, *state))
+            change.result(backend.sequences.set_last_value(staged.id, staged.columns[0].id, *state))
         yield replace(entry, id=staged.id, version=staged.version, columns=staged.columns, locked_by=None)
     except BaseException:
         with suppress(CrescandoError):
@@ -177,7 +177,7 @@ def change_sequence(run: StatementRun, name: str, options: _Options, *, may_be_m
             )
             if column.identity.start != old.options.start:
                 with suppress(RefusedError):  # It has a counter already.
-                    change.result(change.backend.fix_start(*old.key, old.options.start))
+                    change.result(change.backend.sequences.fix_start(*old.key, old.options.start))
         own = old.host.name, old.column.name
         if old.is_entry:
             _alter_entry(run, change, catalog, old, column, options)
@@ -190,7 +190,7 @@ def change_sequence(run: StatementRun, name: str, options: _Options, *, may_be_m
             hint = f'It belongs to column "{own[1]}" of table "{own[0]}"; alter that instead.'
             raise PostgresError("0A000", "cannot change ownership or type of identity sequence", hint=hint)
         if column != old.column:
-            change.result(change.backend.expire_reserves(*old.key))
+            change.result(change.backend.sequences.expire_reserves(*old.key))
         if new := find_sequence(change.backend.catalog(), name):
             run.dispatcher.home.current_values.follow(old, new)
 
@@ -238,7 +238,7 @@ def _alter_entry(
     if state is None and not is_replaced:
         change.commit([entry, *owners])
     elif state and entry == old.host and not (owners or is_transaction):
-        change.result(change.backend.set_last_value(*old.key, *state))
+        change.result(change.backend.sequences.set_last_value(*old.key, *state))
     else:  # Only the counter of a new entry takes effect with the commit, and can be rolled back.
         _succeed(change, catalog, old, replace(entry, first_id=entry.stable_id), owners, state)
 
@@ -255,7 +255,7 @@ def _succeed(
     linked = [x for x in catalog.values() if any(each.sequence_id == old.host.id for each in x.columns)]
     changed = {each.name: each for each in (*linked, *tables)}
     with change.locking([old.host, *linked]) as held:
-        change.result(change.backend.expire_reserves(*old.key))
+        change.result(change.backend.sequences.expire_reserves(*old.key))
         with _staged(change, entry, state or change.wait(state_of(change.backend, old))) as staged:
             unlocked = (replace(x, version=held.get(name, x).version) for name, x in changed.items())
             return change.commit([staged, *unlocked], [held[old.host.name]] if old.is_entry else [])

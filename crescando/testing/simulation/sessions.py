@@ -62,7 +62,8 @@ class SimulatedBackend(ReconnectingBackend):
             self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
         )
         self.can_speculate = world.can_speculate
-        self.reserves.store = self.core.me.incarnation  # Unique and, unlike the default, repeatable.
+        # Unique and, unlike the default, repeatable.
+        self.sequences.reserves.store = self.core.me.incarnation
 
     def session(self, on_sent: Callable[[Pending], None], timeout_s: float, **options: Any) -> Session:
         """Open a session on this connection that passes its operations to `on_sent`."""

@@ -44,7 +44,7 @@ def new_key(session, table="t"):
 def stranger(store, name="stranger"):
     """Return a session that shares no reserve with the store's others, as in another process."""
     session = store.session(name)
-    session._dispatcher.backend.reserves = Reserves()
+    session._dispatcher.backend.sequences.reserves = Reserves()
     return session
 
 

@@ -105,7 +105,7 @@ def eager_counters(monkeypatch):
 
     def init(self, backend, current, writes, earlier=None):
         for each in supplied_keys(writes):
-            backend.take_values(each.schema, each.column, 0, each.key, is_exact=False)
+            backend.sequences.take_values(each.schema, each.column, 0, each.key, is_exact=False)
         original(self, backend, current, writes, earlier)
 
     monkeypatch.setattr(Generation, "__init__", init)

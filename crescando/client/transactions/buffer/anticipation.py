@@ -272,9 +272,11 @@ class Anticipation:
             beyond = work.overlay_of(schema).supplied_keys.get(column.id)
             if not work.home.current_values.may_advance(schema, column):
                 beyond = None
-            if expected := work.backend.expected_values(schema, column, n, beyond):
+            if expected := work.backend.sequences.expected_values(schema, column, n, beyond):
                 starts[counter] = expected.start
-            self._claims[counter] = work.backend.claim_values(schema, column, n, beyond, is_tentative=True)
+            self._claims[counter] = work.backend.sequences.claim_values(
+                schema, column, n, beyond, is_tentative=True
+            )
         return starts if len(starts) == len(self._claims) else None
 
     def _starts(self) -> dict[_Counter, int]:

@@ -267,7 +267,7 @@ class Insert(_Statement):
             elif overlay.supplied_keys:
                 return None
             else:
-                yield (values := backend.take_values(schema, column, 1, None, is_exact=True))
+                yield (values := backend.sequences.take_values(schema, column, 1, None, is_exact=True))
                 current.record(schema, column, value := values.result()[0])
                 request = with_value(request, row, schema, column, value)
         return with_generated(request) if schema.has_generated else request, supplied

@@ -210,11 +210,13 @@ class Draft:
 
     def _inherit_counters(self, changes: Definitions) -> None:
         """Let each copy continue the identity columns that it has not restarted."""
-        last = self._wait(result_steps(self._backend.counter_states()))
+        last = self._wait(result_steps(self._backend.sequences.counter_states()))
         for new, old in changes.originals.items():
             for column in (each.id for each in self.catalog.stored[new].columns if each.identity):
                 if (old, column) in last and (new, column) not in last:
-                    self._wait(result_steps(self._backend.set_last_value(new, column, *last[old, column])))
+                    self._wait(
+                        result_steps(self._backend.sequences.set_last_value(new, column, *last[old, column]))
+                    )
 
     def end_statement(self) -> None:
         """Drop the hidden tables to which no definition refers any longer."""

@@ -76,7 +76,7 @@ class Session(SystemSession):
         """``last_value`` and ``is_called`` by `Sequence.key`, for the sequences that have been used."""
         dispatcher = self.store._dispatcher
         try:
-            return dispatcher.backend.counter_states().result(dispatcher.timeout_s)
+            return dispatcher.backend.sequences.counter_states().result(dispatcher.timeout_s)
         except TimeoutError:
             raise DeadlineError("the store did not report the values of its sequences in time") from None
 
