@@ -7,9 +7,7 @@ from dataclasses import dataclass, field, fields
 from crescando.common.cgroups import usable_cores
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
-from crescando.engine.kv.engine import create as create_kv
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.engine import create as create_scan
 from crescando.errors import SpecError
 from crescando.registry import Choice, select
 from crescando.roles.limits import ClientLimits, StorageLimits
@@ -31,8 +29,8 @@ __all__ = [
     "SuperTiming",
 ]
 
-ENGINES: dict[str, Callable[[Workers], Engine]] = {"scan": create_scan, "kv": create_kv}
-"""Engine factories by name, for this process only. They take precedence over installed plug-ins."""
+ENGINES: dict[str, Callable[[Workers], Engine]] = {}
+"""Further engine factories by name, for this process only. They take precedence over installed plug-ins."""
 
 COMPONENTS = ("transport", "consensus", "routing", "engine", "placement")
 """The settings that select a plug-in."""

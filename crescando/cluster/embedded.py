@@ -33,11 +33,6 @@ from crescando.common.signals import refuse_reentry
 from crescando.composition.assembly import Assembly
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.components import Components
-from crescando.composition.durability.directory import checked_root, locked
-from crescando.composition.durability.local_disk import LocalSource
-from crescando.composition.durability.lock import excluding_writers, in_use, is_shared
-from crescando.composition.durability.recovery import Recovery
-from crescando.composition.durable import LocalStore, ReadOnlyStore, open_local_store
 from crescando.composition.hosting import Processes
 from crescando.composition.kernel_demand import load_kernels_on_demand
 from crescando.composition.runtime.loop import LoopThread, require_native_threads
@@ -60,6 +55,9 @@ if TYPE_CHECKING:
     from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
     from crescando.cluster.nodes.monitor.health import Health
     from crescando.cluster.nodes.server.embedded import EmbeddedServer
+    from crescando.composition.durability.recovery import Recovery
+    from crescando.composition.durable import LocalStore, ReadOnlyStore
+    from crescando.engine.base import Engine
 
 logger = get_logger(__name__)
 
@@ -112,17 +110,7 @@ class Cluster(Administration):
                 components.make_engine, self._team, durable=path is not None, reuse=spec.reuse
             )
             self._keep_alive(self._directory_lock)  # The collector would release it before the store closes.
-            stored: LocalStore | ReadOnlyStore | None = None
-            if path is not None and read_only:
-                self.path = checked_root(path)
-                self._directory_lock.enter_context(excluding_writers(self.path))
-                stored = ReadOnlyStore(LocalSource(self.path), spec, make_engine)
-            elif path is not None:
-                disk = self._directory_lock.enter_context(locked(path))
-                self._lock = disk.lock
-                # The random value identifies the store if the directory is new.
-                stored = open_local_store(disk, spec, make_engine, os.urandom(16).hex(), report_outcomes)
-                self.path = disk.root
+            stored = None if path is None else self._open_directory(path, make_engine, report_outcomes)
             self._assembly = Assembly(spec) if stored is None else stored.assembly
             self._loop = LoopThread("crescando")
             undo.callback(self._loop.stop, self._timeout_s)
@@ -151,6 +139,29 @@ class Cluster(Administration):
             self._loop.call(self._start)
             self.default = self.connect("default")
             undo.pop_all()
+
+    def _open_directory(
+        self,
+        path: str | os.PathLike[str],
+        make_engine: Callable[[str], Engine],
+        report_outcomes: Callable[[Recovery], None] | None,
+    ) -> LocalStore | ReadOnlyStore:
+        """Lock and recover the data directory. A store without one does not import `durability`."""
+        from crescando.composition.durability.directory import checked_root, locked
+        from crescando.composition.durability.local_disk import LocalSource
+        from crescando.composition.durability.lock import excluding_writers
+        from crescando.composition.durable import ReadOnlyStore, open_local_store
+
+        if self._is_read_only:
+            self.path = checked_root(path)
+            self._directory_lock.enter_context(excluding_writers(self.path))
+            return ReadOnlyStore(LocalSource(self.path), self.spec, make_engine)
+        disk = self._directory_lock.enter_context(locked(path))
+        self._lock = disk.lock
+        # The random value identifies the store if the directory is new.
+        stored = open_local_store(disk, self.spec, make_engine, os.urandom(16).hex(), report_outcomes)
+        self.path = disk.root
+        return stored
 
     def _keep_alive(self, value: object) -> None:
         _kept_alive.add(value)
@@ -621,13 +632,17 @@ def open(  # Shadows the built-in, like `gzip.open`.
         release_if_unused(claim)
     start = partial(Cluster, spec, seed=seed, timeout_s=timeout_s, path=root, read_only=read_only)
     cluster: Any
-    if root is not None and shared:
+    if root is None:
+        cluster = start()
+    elif shared:
         from crescando.cluster.shared import Participant
 
         cluster = Participant(root, spec, start, timeout_s).join()
-    elif root is not None and is_shared(root):
-        raise in_use(root)
     else:
+        from crescando.composition.durability.lock import in_use, is_shared
+
+        if is_shared(root):
+            raise in_use(root)
         cluster = start()
     store = Store(
         cluster.default,

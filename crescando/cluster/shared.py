@@ -23,6 +23,7 @@ from crescando.cluster.served import ServedCredentials
 from crescando.cluster.sharing_locks import Attachment, SharingLocks
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
+from crescando.composition import durable  # noqa: F401 - a takeover must not wait for its import
 from crescando.composition.backend.pausing import PausingBackend
 from crescando.composition.durability.receipts import Outcomes
 from crescando.composition.runtime.loop import require_native_threads

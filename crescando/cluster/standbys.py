@@ -4,13 +4,15 @@ A process that starts after the cluster joins with its first message, and receiv
 log position. A storage process is then a standby until a move assigns it key ranges.
 """
 
+from __future__ import annotations
+
 import itertools
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from crescando.cluster.router_group import RouterGroup
 from crescando.common.clock import time
 from crescando.composition.assembly import Assembly
-from crescando.composition.durable import LocalStore, ReadOnlyStore
 from crescando.composition.hosting import Processes
 from crescando.composition.runtime.loop import LoopThread
 from crescando.engine.base import Engine
@@ -19,6 +21,9 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.composition.durable import LocalStore, ReadOnlyStore
 
 NODE_PREFIXES = {"storage": "s", "super": "u"}
 """The prefix of generated node names, by role."""

@@ -40,8 +40,7 @@ from crescando.engine.plugin import capabilities
 from crescando.engine.write_results import Count, Rejection, Written
 
 if TYPE_CHECKING:
-    from crescando.engine.kv.engine import KvEngine
-    from crescando.engine.kv.rows import RowStore
+    from crescando.engine.kv import KvEngine, RowStore
 
 __all__ = [
     "AccessPath",
@@ -89,6 +88,6 @@ __all__ = [
 
 def __getattr__(name: str) -> Any:
     # Imported lazily, because clients use this package but need no engine implementation.
-    if module := {"KvEngine": "engine", "RowStore": "rows"}.get(name):
-        return getattr(import_module(f"crescando.engine.kv.{module}"), name)
+    if name in ("KvEngine", "RowStore"):
+        return getattr(import_module("crescando.engine.kv"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

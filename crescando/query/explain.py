@@ -13,6 +13,7 @@ from crescando.compute.guard import call_with
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
+from crescando.query.cut import plan_select  # noqa: F401 - the package must be imported before its modules
 from crescando.query.execute.direct import begin_directly, wait_for
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.moves import OBSERVED_MOVES, Move, moved_lines

@@ -10,11 +10,24 @@ import pytest
 import crescando
 from crescando.cluster import embedded
 from crescando.composition import kernel_demand
+from crescando.sql.postgres import rules
+
+OPEN = """
+import sys, crescando
+crescando.open().close()
+print(*sys.modules)
+"""
+
+CONNECT = """
+import sys
+from crescando import connect
+print(*sys.modules)
+"""
 
 QUERY = """
 import sys, crescando
 with crescando.open(sys.argv[1]) as store:
-    store.sql("SELECT count(*), max(s) FROM t WHERE id > 0")
+    store.sql("SELECT count(*), sum(id), max(s) FROM t WHERE id > 0")
 print(*sys.modules)
 """
 
@@ -52,6 +65,16 @@ for name in {each.name for each in pkgutil.iter_modules(functions.__path__)} - {
     os.wait()
 """
 
+RULES = """
+import pkgutil, sys
+from crescando.sql.postgres import families, rules
+assert all(each.name in vars(families) for each in pkgutil.iter_modules(families.__path__))
+import crescando.query.postgres.executor
+tables = [each for each in vars(rules).values() if isinstance(each, rules.Rules)]
+owners = [{rule.__module__ for rule in listed} for table in tables for listed in table.values()]
+print(*(module.rpartition(".")[2] for each in owners if len(each) > 1 for module in each))
+"""
+
 
 def run(program, path):
     with crescando.open(path) as store:
@@ -59,6 +82,17 @@ def run(program, path):
     done = subprocess.run([sys.executable, "-c", program, path], capture_output=True, text=True, timeout=120)
     assert not done.stderr, done.stderr
     return done.stdout
+
+
+def test_open_imports_neither_the_planner_nor_durability(tmp_path):
+    modules = {each for each in run(OPEN, tmp_path).split() if each.startswith("crescando.")}
+    unused = ("query.bind", "query.execute", "sql.postgres", "composition.durability", "engine.kv")
+    assert not modules & {f"crescando.{each}" for each in unused}
+    assert len(modules) <= 730
+
+
+def test_a_client_imports_no_engine(tmp_path):
+    assert not {"crescando.engine.scan", "crescando.engine.kv"} & set(run(CONNECT, tmp_path).split())
 
 
 def test_one_query_imports_no_other_feature(tmp_path):
@@ -87,6 +121,10 @@ def test_the_functions_do_not_depend_on_which_module_is_imported_first(tmp_path)
     digests = run(FIRST_FAMILY, tmp_path).split()
     assert len(digests) > 50
     assert len(set(digests)) == 1
+
+
+def test_all_families_are_listed_and_competing_rules_have_a_precedence(tmp_path):
+    assert set(run(RULES, tmp_path).split()) == set(rules.PRECEDENCE)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])

@@ -23,7 +23,6 @@ import msgspec
 
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
-from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.backend import Backend
@@ -59,7 +58,6 @@ from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, CrescandoError, SpecError, StatementError, UnknownTableError
 from crescando.expressions.binder.template import Params
 from crescando.query.view_changes import following_views
-from crescando.query.views import is_readable
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.registry import Choice
 from crescando.roles.protocol.pins import PinnedPart, PinTicket
@@ -103,6 +101,13 @@ def checked_atomic(atomic_statements: object) -> bool:
 
 def _is_table(schema: TableSchema) -> bool:
     return schema.is_listed and not schema.view
+
+
+def _is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:
+    """Call `views.is_readable`. Its module imports the planner, which a program without SQL does not need."""
+    from crescando.query.views import is_readable
+
+    return is_readable(dispatcher, catalog, view)
 
 
 def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:
@@ -151,7 +156,7 @@ class Session:
         backend.timeout_s = backend.session_timeout(checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
         dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
         dispatcher.lock = new_mutex()
-        dispatcher.view_planner = ViewPlanner(following_views, is_readable)
+        dispatcher.view_planner = ViewPlanner(following_views, _is_readable)
         dispatcher.lock_use = LockUse()
         self._open(dispatcher, name, atomic_statements)
 
@@ -1096,6 +1101,7 @@ class Session:
         ...                 print(page.rows())
         [(8, '9F')]
         """
+        from crescando.client.bulk.pin import pin
         from crescando.cluster.session.pinned_snapshot import Pinned
 
         return Pinned._of(pin(self._blocks.home_of_caller(), tables, lease_s, timeout_s))
@@ -1137,6 +1143,8 @@ class Session:
         StatementError
             If the statement is invalid. Nothing is sent.
         """
+        from crescando.client.bulk.pin import read_pinned
+
         return read_pinned(self._dispatcher, ticket, part, columns, where, params, timeout_s)
 
     def in_flight(self) -> int:

@@ -1,9 +1,44 @@
-"""Importing this module registers all built-in functions; see `FunctionTable`."""
+"""Importing this module registers all built-in functions; see `FunctionTable`.
 
-from importlib import import_module
-from pkgutil import iter_modules
+It lists every module that registers a function. One that builds on the functions of another imports it.
+"""
 
-from crescando.compute import functions
-
-for _module in iter_modules(functions.__path__):
-    import_module(f"{functions.__name__}.{_module.name}")
+from crescando.compute.functions import (  # noqa: F401
+    arrays,
+    binary,
+    clauses,
+    collations,
+    datetimes,
+    draws,
+    elementary,
+    elementwise,
+    equality,
+    floats,
+    formatting,
+    hashes,
+    integers,
+    intervals,
+    json_access,
+    json_builders,
+    json_changes,
+    json_comparison,
+    json_members,
+    json_tests,
+    localized,
+    moments,
+    money,
+    networks,
+    number_formats,
+    numbers,
+    numeric_math,
+    record_json,
+    records,
+    regexes,
+    special,
+    strings,
+    time_fields,
+    timestamps,
+    user_types,
+    uuids,
+    wide_decimals,
+)

@@ -9,5 +9,6 @@ Reading order: engine, table, rows, and then `compute.scalar`.
 """
 
 from crescando.engine.kv.engine import KvEngine
+from crescando.engine.kv.rows import RowStore
 
-__all__ = ["KvEngine"]
+__all__ = ["KvEngine", "RowStore"]

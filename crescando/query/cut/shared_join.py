@@ -25,7 +25,7 @@ from crescando.query.extras import has_duckdb
 from crescando.query.logical import plan, walk
 from crescando.query.logical.obstacles import obstacle_to_read, obstacle_to_storage
 from crescando.query.rewrite.rules import Rewritten
-from crescando.query.typer.operators import GenericTyping
+from crescando.query.typer import GenericTyping
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream

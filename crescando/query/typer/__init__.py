@@ -4,7 +4,8 @@
 `columns` has the rules for values that must share a type.
 """
 
-from crescando.query.typer.columns import TypedColumn
-from crescando.query.typer.operators import KeptTypes, Typing
+from crescando.query.typer.columns import FLOAT_DIGITS, TypedColumn
+from crescando.query.typer.expressions import TypedExpression
+from crescando.query.typer.operators import GenericTyping, KeptTypes, Typing
 
-__all__ = ["KeptTypes", "TypedColumn", "Typing"]
+__all__ = ["FLOAT_DIGITS", "GenericTyping", "KeptTypes", "TypedColumn", "TypedExpression", "Typing"]

@@ -24,7 +24,7 @@ from crescando.query.execute.plans import ParamValues
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import standalone
 from crescando.query.logical.writes import Assignment, Insert, Returning, Write, is_only_for_queries
-from crescando.query.typer.operators import GenericTyping
+from crescando.query.typer import GenericTyping
 from crescando.query.writes.conflict import Excluded
 from crescando.query.writes.failures import Failure
 from crescando.query.writes.quantified import LeftOperand, quantified

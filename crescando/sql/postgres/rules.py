@@ -3,6 +3,7 @@
 A rule returns None if it does not apply to its operands. Rules precede the overloads of the registry.
 """
 
+from bisect import insort
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -14,15 +15,35 @@ Call = Callable[[str, Sequence[Value]], Node]
 """Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
 
 
+PRECEDENCE = (
+    "arrays",
+    "collations",
+    "datetimes",
+    "intervals",
+    "enums",
+    "rows",
+    "json",
+    "mathematics",
+    "networks",
+    "sets",
+)
+"""The modules that have rules under the same name, in the order in which their rules are tried."""
+
+
+def _rank(rule: Callable[..., Any]) -> int:
+    module = rule.__module__.rpartition(".")[2]
+    return PRECEDENCE.index(module) if module in PRECEDENCE else len(PRECEDENCE)
+
+
 class Rules[R: Callable[..., Any]](dict[str, list[R]]):
-    """Rules by name."""
+    """Rules by name; sorted by `PRECEDENCE`, so that the order of imports does not matter."""
 
     def on(self, *names: str) -> Callable[[R], R]:
         """Return a decorator that adds a rule."""
 
         def add(rule: R) -> R:
             for name in names:
-                self.setdefault(name, []).append(rule)
+                insort(self.setdefault(name, []), rule, key=_rank)
             return rule
 
         return add

@@ -10,8 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 import crescando
-from crescando.cluster import embedded
-from crescando.composition.durability import row_files
+from crescando.composition.durability import directory, row_files
 from crescando.composition.durability.format import VERSION
 from crescando.composition.durability.staged_loads import StagedLoads
 from crescando.engine.storage import segment_set, table
@@ -50,7 +49,7 @@ def open_on(monkeypatch):
     monkeypatch.setattr(row_files, "MERGED_BYTES", 64)
 
     def open_on(disk, **shape):
-        monkeypatch.setattr(embedded, "locked", lambda _: nullcontext(disk))
+        monkeypatch.setattr(directory, "locked", lambda _: nullcontext(disk))
         spec = ClusterSpec(durability=Durability(checkpoint_bytes=3_000), **shape)
         return crescando.open("simulated", spec=spec, timeout_s=120)
 

@@ -24,7 +24,7 @@ from crescando.errors import StatementError
 from crescando.query.execute.analytic.lists import LIST_INPUTS
 from crescando.query.execute.analytic.measuring import marked
 from crescando.query.execute.analytic.routines import NAMES, RoutineCall
-from crescando.query.typer.columns import FLOAT_DIGITS as FLOAT_DIGITS
+from crescando.query.typer import FLOAT_DIGITS as FLOAT_DIGITS
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.routines import Routine
 from crescando.sql.tree import COMPARISON_SYMBOLS

@@ -20,7 +20,7 @@ from crescando.query.execute.interpreter.vectors import (
 )
 from crescando.query.logical import plan
 from crescando.query.logical.tie_breakers import is_costly_key
-from crescando.query.typer.expressions import TypedExpression
+from crescando.query.typer import TypedExpression
 from crescando.schema import DataType
 
 

@@ -27,7 +27,7 @@ from crescando.query.execute.interpreter.vectors import (
     spelling_of,
 )
 from crescando.query.logical import plan, walk
-from crescando.query.typer.expressions import TypedExpression
+from crescando.query.typer import TypedExpression
 
 _PAIRS_PER_ROW = 2
 """Up to this many pairs for each input row take about as much memory and time as the inputs."""

@@ -23,7 +23,7 @@ from crescando.query.execute.interpreter.vectors import (
     padded,
 )
 from crescando.query.logical import plan
-from crescando.query.typer.expressions import TypedExpression
+from crescando.query.typer import TypedExpression
 from crescando.schema import DataType
 
 _NULL_SAFE = "is not distinct from"

@@ -3,8 +3,20 @@
 Entry point: `crescando.sql.postgres.rules`.
 """
 
-from importlib import import_module
-from pkgutil import iter_modules
-
-for _module in iter_modules(__path__):
-    import_module(f"{__name__}.{_module.name}")
+from crescando.sql.postgres.families import (  # noqa: F401
+    array_order,
+    arrays,
+    bits,
+    collations,
+    datetimes,
+    draws,
+    enums,
+    intervals,
+    json,
+    mathematics,
+    networks,
+    sql_json,
+    strings,
+    time_casts,
+    validity,
+)
